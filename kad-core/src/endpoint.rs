@@ -633,7 +633,11 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
                 let mut items = found.records;
                 items.retain(|record| record.kind() != Kind::KeyValue || record.is_live(now.unix));
                 let is_complete = found.is_complete;
-                Listing { items, is_complete }
+                Listing {
+                    items,
+                    is_complete,
+                    is_confirmed: true,
+                }
             });
             return self.outputs.emit(Event::Got(query, listing));
         };
@@ -641,7 +645,14 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         let change = result.map(|found| {
             let items = [found.records, found.withdrawals].concat();
             let is_complete = found.is_complete;
-            watch.update(Listing { items, is_complete }, now.unix)
+            watch.update(
+                Listing {
+                    items,
+                    is_complete,
+                    is_confirmed: true,
+                },
+                now.unix,
+            )
         });
         if let Some(change) = change.transpose() {
             self.outputs.emit(Event::Changed(id, change));

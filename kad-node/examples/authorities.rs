@@ -13,9 +13,10 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kad_node::net::WireAddress;
 use kad_node::{
     Builder, Checked, Decision, Entry, Kind, ModePolicy, Node, NodeError, NodeId, Protocol,
-    PutOptions, RecordOrigin, RecordType, RecordTypeId, UnixTime, Validator, WireAddress,
+    RecordOrigin, RecordType, RecordTypeId, UnixTime, Validator,
 };
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -130,9 +131,9 @@ pub(crate) fn builder(chain: &Chain, authority: Option<&Authority>) -> Builder {
 /// Publishes the id of an authority's node, which republishes the record while it runs.
 pub(crate) async fn publish(node: &Node, authority: &Authority) -> Result<(), NodeError> {
     let value = authority.sign(node.id(), node.now());
-    let options = PutOptions::default().republish(true);
     node.records::<AuthorityRecord>()
-        .put(authority.public_key(), value, options)
+        .put(authority.public_key(), value)
+        .republish()
         .await?;
     Ok(())
 }
@@ -176,7 +177,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     println!("connected to Alice at node {id}");
 
     chain.set_authorities(&[]);
-    let revalidated = first.revalidate().await?;
+    let revalidated = first.local_store().revalidate().await?;
     println!("Alice has left the set: {revalidated:?}");
     assert_eq!(find(&reader, alice.public_key()).await?, None);
     Ok(())

@@ -10,9 +10,8 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use kad_node::{
-    Checked, Node, NodeError, PutOptions, RecordType, RecordTypeId, UnixTime, WireAddress,
-};
+use kad_node::net::WireAddress;
+use kad_node::{Checked, Node, NodeError, RecordType, RecordTypeId, UnixTime};
 
 /// The rows and the columns of a block, which has 10,000 cells.
 const SIDE: u32 = 100;
@@ -57,10 +56,7 @@ pub(crate) fn cells(block: u32) -> impl Iterator<Item = (String, Vec<u8>)> {
 
 /// Stores the cells of a block, and returns how many of them have failed.
 pub(crate) async fn publish(node: &Node, block: u32) -> Result<u64, NodeError> {
-    let report = node
-        .records::<Cell>()
-        .put_many(cells(block), PutOptions::default(), drop)
-        .await?;
+    let report = node.records::<Cell>().put_many(cells(block)).await?;
     Ok(report.failed)
 }
 

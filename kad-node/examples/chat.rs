@@ -14,7 +14,8 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::time::Duration;
 
-use kad_node::{MutableOptions, Node, Peer, PublicKey, WireAddress};
+use kad_node::net::WireAddress;
+use kad_node::{Node, NodeId, Peer, PublicKey};
 
 /// The salt of each participant's record.
 const SALT: &[u8] = b"chat";
@@ -53,9 +54,7 @@ impl Participant {
     }
 
     async fn say(&self, line: &str) -> Result<(), Box<dyn Error>> {
-        self.node
-            .put_mutable(self.node.keypair(), SALT, line, MutableOptions::default())
-            .await?;
+        self.node.signed().put(SALT, line).await?;
         Ok(())
     }
 
@@ -63,7 +62,12 @@ impl Participant {
     async fn listen(&mut self) -> Result<usize, Box<dyn Error>> {
         let mut lines = 0;
         for (key, friend) in &self.friends {
-            let Some(newest) = self.node.get_mutable(key, SALT).await? else {
+            let Some(newest) = self
+                .node
+                .signed()
+                .get(NodeId::from_public_key(key), SALT)
+                .await?
+            else {
                 continue;
             };
             if self.seen.insert(*key, newest.version) == Some(newest.version) {

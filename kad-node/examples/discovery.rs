@@ -8,9 +8,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use kad_node::{
-    ErrorChain, Listener, Node, Protocol, Provider, PutOptions, WireAddress as _, topic_key,
-};
+use kad_node::net::{Listener, WireAddress as _};
+use kad_node::{ErrorChain, Node, Protocol, Provider, topic_key};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -66,9 +65,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .spawn()
             .await?;
         tokio::spawn(work(worker.listen(protocol.clone())?));
-        let options = PutOptions::default().ttl(TTL).republish(true);
         worker
-            .provide(worker.keypair(), topic_key(TOPIC), b"", options)
+            .providers()
+            .announce(topic_key(TOPIC))
+            .ttl(TTL)
+            .republish()
             .await?;
         workers.push(worker);
     }
@@ -81,7 +82,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .spawn()
         .await?;
     let mut answers = Vec::new();
-    for worker in client.providers(topic_key(TOPIC), workers.len()).await? {
+    for worker in client
+        .providers()
+        .get(topic_key(TOPIC))
+        .limit(workers.len())
+        .await?
+    {
         match timeout(DEADLINE, call(&client, &worker, protocol.clone())).await {
             Ok(Ok(answer)) => answers.push(answer),
             Ok(Err(error)) => println!("{} is skipped: {}", worker.id, ErrorChain(&*error)),

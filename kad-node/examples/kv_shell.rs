@@ -7,21 +7,21 @@
 
 use std::error::Error;
 
-use kad_node::{ErrorChain, KvOptions, Node, NodeError};
+use kad_node::{ErrorChain, Node, NodeError};
 use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 
 pub(crate) async fn execute(node: &Node, line: &str) -> Result<String, NodeError> {
     match Vec::from_iter(line.trim().splitn(3, ' '))[..] {
         ["PUT", key, value] => {
-            let stored = node.kv().put(key, value, KvOptions::default()).await?;
+            let stored = node.put(key, value).await?;
             Ok(format!("stored with {}", stored.replicas))
         }
-        ["GET", key] => Ok(match node.kv().get(key).await? {
+        ["GET", key] => Ok(match node.get(key).await? {
             Some(pair) => format!("{} (written by {})", pair.value.escape_ascii(), pair.writer),
             None => "not found".to_owned(),
         }),
         ["DELETE", key] => {
-            node.kv().delete(key).await?;
+            node.delete(key).await?;
             Ok("deleted".to_owned())
         }
         _ => Ok("expected PUT KEY VALUE, GET KEY or DELETE KEY".to_owned()),

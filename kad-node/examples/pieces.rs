@@ -12,7 +12,8 @@ use std::future::ready;
 use std::sync::{Arc, RwLock};
 
 use futures::TryStreamExt as _;
-use kad_node::{Builder, Bytes, CallError, Key, Node, PeerAnswer, Protocol, WireAddress};
+use kad_node::net::WireAddress;
+use kad_node::{Builder, Bytes, CallError, Key, Node, PeerAnswer, Protocol};
 
 /// The nodes that keep each piece.
 const REPLICAS: usize = 3;

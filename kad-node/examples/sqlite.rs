@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use kad_net::WireAddress as _;
-use kad_node::{Node, PutOptions};
+use kad_node::Node;
 use kad_store::conformance::{self, Durability};
 use kad_store::{Backend, Change, Commit, Pair, StoreError, Table};
 use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
@@ -168,7 +168,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .spawn()
         .await?;
     second.joined().await?;
-    let stored = second.put("in a table", PutOptions::default()).await?;
+    let stored = second.immutable().put("in a table").await?;
     println!("{} is in both databases", stored.key);
     second.shutdown().await?;
     first.shutdown().await?;

@@ -8,9 +8,9 @@
 use std::collections::HashMap;
 use std::error::Error;
 
-use kad_node::{
-    Access, Applicant, Builder, Keypair, Node, NodeError, NodeId, PeerRule, WireAddress, identity,
-};
+use kad_node::net::WireAddress;
+use kad_node::peers::{Access, Applicant, PeerRule};
+use kad_node::{Builder, Keypair, Node, NodeError, NodeId, identity};
 use tokio::sync::watch;
 
 /// The stake with which a peer may route lookups and hold records.
@@ -50,7 +50,7 @@ pub(crate) fn builder(stakes: &Stakes, keypair: Keypair) -> Builder {
 pub(crate) async fn follow(node: Node, stakes: Stakes) -> Result<(), NodeError> {
     let mut changes = stakes.0.subscribe();
     loop {
-        node.recheck_peers().await?;
+        node.peers().recheck().await?;
         tokio::select! {
             _ = changes.changed() => {}
             () = node.stopped() => return Ok(()),
@@ -77,14 +77,14 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         nodes.push(node);
     }
     let first = nodes[0].local().clone();
-    for peer in nodes[3].peers().await? {
+    for peer in nodes[3].peers().list().await? {
         let version = peer.metadata.unwrap_or_default();
         println!("{} runs {}", peer.contact.id, version.escape_ascii());
     }
 
     stakes.set(nodes[3].id(), 0);
     // `follow` does that too, but this call returns when the verdicts apply.
-    nodes[0].recheck_peers().await?;
+    nodes[0].peers().recheck().await?;
     let refused = nodes[3].ping(first.clone()).await;
     println!("without a stake: {}", refused.err().ok_or("not refused")?);
 

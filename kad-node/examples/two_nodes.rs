@@ -4,7 +4,8 @@
 
 #![allow(clippy::print_stdout)] // Examples print their results.
 
-use kad_node::{Node, PutOptions, WireAddress};
+use kad_node::Node;
+use kad_node::net::WireAddress;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -18,8 +19,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .await?;
     ben.joined().await?;
 
-    let stored = ada.put("Hello, Ben!", PutOptions::default()).await?;
-    let value = ben.get(stored.key).await?.ok_or("not found")?;
+    let stored = ada.immutable().put("Hello, Ben!").await?;
+    let value = ben.immutable().get(stored.key).await?.ok_or("not found")?;
     println!("{}: {}", stored.key, String::from_utf8_lossy(&value.bytes));
 
     ben.shutdown().await?;

@@ -9,7 +9,8 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::task::{Context, Poll, ready};
 
-use kad_node::{DatagramSocket, Node, Protocol, PutOptions};
+use kad_node::net::DatagramSocket;
+use kad_node::{Node, Protocol};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 use tokio::net::UnixDatagram;
 
@@ -75,8 +76,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let second = second.bootstrap(address).spawn().await?;
     second.joined().await?;
 
-    let stored = second.put("hello", PutOptions::default()).await?;
+    let stored = second.immutable().put("hello").await?;
     let value = first
+        .immutable()
         .get(stored.key)
         .await?
         .ok_or("the value was not found")?;

@@ -39,7 +39,7 @@ mod status;
 mod tickets;
 mod tunnels;
 mod turns;
-pub mod types;
+pub(crate) mod types;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -51,18 +51,19 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use kad_core::Keypair;
 use tokio::sync::{Mutex, watch};
 
-pub use self::access::{Access, Hosts};
+pub use self::access::{ApiAccess, Hosts};
 use self::dashboard::Dashboard;
 use self::directories::Directories;
 pub use self::error::EMPTY_REMEDY;
 pub use self::gateway::GatewayContent;
 use self::metrics::Latencies;
-pub use self::server::{Listener, serve};
+pub use self::server::{ApiListener, serve};
 use self::status::HealthCache;
 pub use self::status::STANDALONE_HINT;
 use self::tunnels::Tunnels;
 use self::turns::Queues;
 use self::types::Leaving;
+pub use self::types::{Code, MissingReplicas, Problem, Replicas, Timestamp};
 use crate::{AppNode, ModePolicy};
 
 /// The OpenAPI 3.1 document of the API, in JSON. A test generates it from [`types`].
@@ -189,7 +190,7 @@ impl Api {
 
     /// The API for clients with a bearer token, and the dashboard at `/`. It refuses other host
     /// names and requests from other web origins.
-    pub fn authenticated_router(&self, access: Access) -> Router {
+    pub fn authenticated_router(&self, access: ApiAccess) -> Router {
         let hosts = access.hosts.clone();
         let public = routes::without_token()
             .merge(dashboard::files())
@@ -218,7 +219,7 @@ impl Api {
             .layer(from_fn_with_state(hosts, access::check_host))
     }
 
-    /// Waits until a request has made the node [leave](crate::Node::leave). The owner of the node then
+    /// Waits until a request has made the node [leave](crate::cluster::Cluster::leave). The owner of the node then
     /// shuts it down.
     pub async fn left(&self) {
         // This value has the sender.

@@ -14,31 +14,59 @@
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use std::net::SocketAddr;
-//! use kad_node::{KvOptions, MutableOptions, Node, PutOptions};
+//! # use kad_node::{Checked, Keypair, RecordType, RecordTypeId, UnixTime};
+//! # struct Cell;
+//! # impl RecordType for Cell {
+//! #     const ID: RecordTypeId = RecordTypeId::new(16);
+//! #     fn check(&self, _: &[u8], _: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
+//! #         Ok(Checked::until(now + MINUTE))
+//! #     }
+//! # }
+//! # let keypair = Keypair::from_secret(&[7; 32]);
+//! use std::time::Duration;
 //!
-//! let loopback: SocketAddr = "127.0.0.1:0".parse()?;
-//! let first = Node::builder().listen(loopback).spawn().await?;
-//! let second = Node::builder().listen(loopback).bootstrap(first.local()).spawn().await?;
+//! use kad_node::{Node, topic_key};
+//!
+//! const MINUTE: Duration = Duration::from_secs(60);
+//!
+//! let builder = Node::builder().listen("127.0.0.1:0".parse()?).record_type(Cell);
+//! let first = builder.clone().spawn().await?;
+//! let second = builder.bootstrap(first.local()).spawn().await?;
 //! second.joined().await?;
 //!
 //! // Any node may write a key-value pair. The last write wins, and readers learn its writer.
-//! second.kv().put("city", "Paris", KvOptions::default()).await?;
-//! let pair = first.kv().get("city").await?.ok_or("not found")?;
+//! second.put("city", "Paris").await?;
+//! let pair = first.get("city").await?.ok_or("not found")?;
 //! assert_eq!(pair.value, "Paris");
 //! assert_eq!(pair.writer, second.id());
 //!
+//! // An operation is a future that owns its data. An option has one name on every kind.
+//! tokio::spawn(second.put("lock", "x").ttl(MINUTE)).await??;
+//!
 //! // An immutable value is content-addressed, so readers can verify it.
-//! let stored = second.put("forty-two", PutOptions::default()).await?;
-//! let value = first.get(stored.key).await?.ok_or("not found")?;
+//! let stored = second.immutable().put("forty-two").await?;
+//! let value = first.immutable().get(stored.key).await?.ok_or("not found")?;
 //! assert_eq!(value.bytes, "forty-two");
 //!
-//! // A signed record is stored under a public key. Its owner writes new versions, and the newest one wins.
-//! let owner = second.keypair();
-//! second.put_mutable(owner, b"status", "busy", MutableOptions::default()).await?;
-//! second.put_mutable(owner, b"status", "idle", MutableOptions::default()).await?;
-//! let newest = first.get_mutable(&owner.public(), b"status").await?.ok_or("not found")?;
-//! assert_eq!(newest.value, "idle");
+//! // Only its owner can change a signed record.
+//! second.signed().put("profile", "Ada").owner(&keypair).await?;
+//! let profile = first.signed().get(keypair.node_id(), "profile").await?.ok_or("not found")?;
+//! assert_eq!(profile.value, "Ada");
+//!
+//! // Many nodes can provide one key.
+//! let topic = topic_key("printers");
+//! second.providers().announce(topic).republish().await?;
+//! assert_eq!(first.providers().get(topic).await?[0].id, second.id());
+//!
+//! // `Cell` is a `RecordType` of the application, with its own rules.
+//! second.records::<Cell>().put("7/3", "sample").await?;
+//! assert_eq!(first.records::<Cell>().get("7/3").quorum(1).await?.len(), 1);
+//!
+//! // Routing works without records too.
+//! second.ping(first.local().clone()).await?;
+//! second.find_node(first.id()).await?;
+//! second.closest(topic).await?;
+//! second.diagnostics().trace(topic).await?;
 //!
 //! second.shutdown().await?;
 //! first.shutdown().await?;

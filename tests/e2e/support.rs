@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use kad_core::{Contact, Key, Keypair, NodeId, Parameters};
+use kad_node::net::WireAddress as _;
 use kad_node::testing::Network;
-use kad_node::{Builder, Entry, ModePolicy, NetworkKind, Node, WireAddress as _};
+use kad_node::{Builder, Entry, ModePolicy, NetworkKind, Node};
 pub(crate) use kad_test_support::{eventually, eventually_within, noise};
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
@@ -22,7 +23,7 @@ pub(crate) const CHUNK: usize = 2048;
 
 /// The records that a node republishes.
 pub(crate) async fn leases(node: &Node) -> Vec<Entry> {
-    node.leases(..).try_collect().await.unwrap()
+    node.local_store().leases(..).try_collect().await.unwrap()
 }
 
 /// A node of a network in which `k` nodes hold each record.
@@ -72,7 +73,7 @@ pub(crate) fn contact(node: &Node) -> Contact<SocketAddr> {
 
 /// Whether a peer is in the routing table of a node.
 pub(crate) async fn has_contact(node: &Node, peer: NodeId) -> bool {
-    let peers = node.peers().await.unwrap();
+    let peers = node.peers().list().await.unwrap();
     peers.iter().any(|known| known.contact.id == peer)
 }
 
@@ -82,7 +83,8 @@ pub(crate) async fn replicas(nodes: &[impl AsRef<Node>], key: Key) -> usize {
     for node in nodes {
         let held: Vec<_> = node
             .as_ref()
-            .local_records(None)
+            .local_store()
+            .records(None)
             .try_collect()
             .await
             .unwrap();

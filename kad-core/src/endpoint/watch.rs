@@ -68,6 +68,7 @@ impl Watch {
         let live = Listing {
             items: live.cloned().collect(),
             is_complete: read.is_complete,
+            is_confirmed: read.is_confirmed,
         };
         let is_same = |(one, other): (&Record, &Record)| {
             one.subkey() == other.subkey() && version_order(one, other).is_eq()
@@ -94,7 +95,14 @@ mod tests {
         let mut watch = Watch::new(Key::default(), Kind::Provider, MIN_INTERVAL, QueryId(1));
         let reported = [false, false, true, true, false].map(|is_complete| {
             let items = Vec::new();
-            let change = watch.update(Listing { items, is_complete }, UnixTime::from_secs(1));
+            let change = watch.update(
+                Listing {
+                    items,
+                    is_complete,
+                    is_confirmed: true,
+                },
+                UnixTime::from_secs(1),
+            );
             change.map(|list| list.is_complete)
         });
         assert_eq!(reported, [Some(false), None, Some(true), None, Some(false)]);

@@ -15,6 +15,8 @@ pub struct Listing<T> {
     /// keep or a read collects, if most holders have failed during the read, or if the reader could not
     /// validate an item yet.
     pub is_complete: bool,
+    /// Whether a read quorum has answered. If not, items may be missing or outdated.
+    pub is_confirmed: bool,
 }
 
 impl<T> Deref for Listing<T> {

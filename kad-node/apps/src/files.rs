@@ -20,8 +20,8 @@
 //! node.joined().await?;
 //!
 //! let film = tokio::fs::File::open("film.mkv").await?;
-//! let stored = node.files().put(film, PutFileOptions::default().min_replicas(3), |_| ()).await?;
-//! println!("{} ({} chunks, at least {} replicas of each)", stored.key, stored.chunks, stored.min_replicas);
+//! let stored = node.files().put(film, PutFileOptions::default().quorum(3), |_| ()).await?;
+//! println!("{} ({} chunks, at least {} replicas of each)", stored.key, stored.chunks, stored.fewest_replicas);
 //!
 //! let fetched = node
 //!     .files()
@@ -199,7 +199,7 @@ pub struct StoredFile {
     /// one with the fewest.
     pub replicas: ReplicaCount,
     /// Fewest acknowledged replicas of a record.
-    pub min_replicas: usize,
+    pub fewest_replicas: usize,
     /// Mean number of acknowledged replicas of a record.
     pub mean_replicas: f64,
     /// Bytes of all its records. This node uploads each about once, whatever the number of

@@ -252,7 +252,8 @@ impl<'a> Services<'a> {
                 // A new member that has reached no other member does not know which names are
                 // taken.
                 let is_informed = self.node.shared().synchronize().await?
-                    || self.node.join_state() == kad_dht::JoinState::Alone;
+                    || self.node.diagnostics().join_state()
+                        == kad_dht::diagnostics::JoinState::Alone;
                 if !is_informed || self.claim(&name, Some(naming)).await.is_err() {
                     tracing::warn!(service = %name, "another member may have this name, so callers have to name this member");
                     self.claim(&name, Some(Naming::Qualified)).await?;

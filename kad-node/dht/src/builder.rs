@@ -34,9 +34,10 @@ use self::mainline::MainlineSettings;
 use crate::connectivity::join::CHECK_TIMEOUT;
 use crate::engine::handlers::{Call, HandlerList};
 use crate::environment::Environment;
+use crate::local_store::DenyList;
 use crate::node::CatchPanics;
 use crate::storage::validator::{GuardedValidator, Validator};
-use crate::{DenyList, ModePolicy, Node, Peer, Protocol, SpawnError};
+use crate::{ModePolicy, Node, Peer, Protocol, SpawnError};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
@@ -229,7 +230,7 @@ impl Builder {
         self
     }
 
-    /// The replicas of each record of the class [`Chunk`](crate::ReplicaClass::Chunk), the parts
+    /// The replicas of each record of the class [`Chunk`](crate::local_store::ReplicaClass::Chunk), the parts
     /// of large objects, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a network
     /// the same number. Keys do not depend on it: after an increase, repair makes the missing
     /// replicas, and after a decrease, the surplus replicas expire.
@@ -358,7 +359,7 @@ impl Builder {
         self
     }
 
-    /// Whether the node has the [key-value store](Node::kv), which any peer may write. Default true.
+    /// Whether the node has the [key-value store](Node::put), which any peer may write. Default true.
     /// Otherwise it holds no pairs, and still routes their lookups.
     #[must_use]
     pub fn key_value(mut self, is_enabled: bool) -> Self {
@@ -366,7 +367,7 @@ impl Builder {
         self
     }
 
-    /// Adds a key with which the node republishes [leased](crate::PutOptions::republish) records,
+    /// Adds a key with which the node republishes [leased](crate::Put::republish) records,
     /// besides its own key. Add it at each start, as the node does not save it.
     #[must_use]
     pub fn signer(mut self, keypair: Keypair) -> Self {
@@ -395,7 +396,7 @@ impl Builder {
     ///
     /// let echo = Protocol::new("example.org/echo/1")?;
     /// let builder = Node::builder().handler(echo, |call| async move { Some(call.payload) });
-    /// # Ok::<_, kad_node::InvalidProtocol>(())
+    /// # Ok::<_, kad_node::net::InvalidProtocol>(())
     /// ```
     #[must_use]
     pub fn handler<F>(
@@ -411,7 +412,7 @@ impl Builder {
     }
 
     /// Keys and publishers whose records this node refuses, and peers that it bans. Stored records
-    /// are removed before the node starts. Default none. [`Node::set_deny_list`] replaces the list.
+    /// are removed before the node starts. Default none. [`LocalStore::set_deny_list`](crate::local_store::LocalStore::set_deny_list) replaces the list.
     #[must_use]
     pub fn deny_list(mut self, list: DenyList) -> Self {
         self.deny_list = Some(list);
@@ -420,7 +421,7 @@ impl Builder {
 
     /// The addresses that this node accepts from all peers. Default: [`Scope::Any`] from a peer at
     /// a private address, and [`Scope::Global`] from a peer at a public address.
-    /// [`Node::ignored_addresses`] lists what is refused.
+    /// [`Diagnostics::ignored_addresses`](crate::diagnostics::Diagnostics::ignored_addresses) lists what is refused.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scope = Some(scope);
@@ -474,7 +475,6 @@ impl Builder {
     /// Another rule for which records the store accepts, for tests with nodes that violate the
     /// protocol.
     #[cfg(feature = "testing")]
-    #[doc(hidden)]
     #[must_use]
     pub fn put_rule(mut self, rule: PutRule) -> Self {
         self.put_rule = Opaque(Some(rule));

@@ -25,7 +25,8 @@ use tokio::time::Instant;
 
 use self::crawler::Crawler;
 pub use self::report::{BucketStats, CrawlReport, Latency, MAX_SUBNETS, SubnetSizes, SubnetStats};
-use crate::{Node, NodeError};
+use crate::NodeError;
+use crate::node::Diagnostics;
 
 /// The default of [`CrawlOptions::max_nodes`]: more nodes than any public network has, which take
 /// about 200 MB.
@@ -85,7 +86,7 @@ pub struct CrawlProgress {
     pub requests: u64,
 }
 
-impl Node {
+impl Diagnostics<'_> {
     /// Crawls the whole network, beginning with the contacts of this node.
     ///
     /// Each node gets about log2(nodes / k) + 2 requests. The answers are not verified. Nodes that
@@ -97,7 +98,7 @@ impl Node {
     ///
     /// # Cancel safety
     /// Dropping the future cancels the requests in flight, and discards the result.
-    pub async fn crawl(&self, options: CrawlOptions) -> Result<CrawlReport, NodeError> {
+    pub async fn crawl(self, options: CrawlOptions) -> Result<CrawlReport, NodeError> {
         self.crawl_until(options, std::future::pending(), |_| {})
             .await
     }
@@ -111,18 +112,18 @@ impl Node {
     /// # Cancel safety
     /// As for [`crawl`](Self::crawl).
     pub async fn crawl_until(
-        &self,
+        self,
         options: CrawlOptions,
         stop: impl Future<Output = ()> + Send,
         progress: impl FnMut(CrawlProgress) + Send,
     ) -> Result<CrawlReport, NodeError> {
         let started = Instant::now();
-        let contacts = self.contacts().await?;
+        let contacts = self.node.peers().contacts().await?;
         if contacts.is_empty() {
             return Err(QueryError::NoContacts.into());
         }
         let contacts = contacts.into_iter().map(|(_, contact)| contact);
-        let mut crawler = Crawler::new(self.id(), options.max_nodes, contacts);
+        let mut crawler = Crawler::new(self.node.id(), options.max_nodes, contacts);
         let stopped = tokio::select! {
             biased;
             () = stop => true,
@@ -131,13 +132,13 @@ impl Node {
                 false
             }
         };
-        Ok(crawler.report(!self.is_client(), stopped, started.elapsed()))
+        Ok(crawler.report(!self.node.is_client(), stopped, started.elapsed()))
     }
 
     /// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is
     /// dropped, `crawler` has the partial result.
     async fn run_crawler(
-        &self,
+        self,
         crawler: &mut Crawler<NodeAddress>,
         parallel: usize,
         mut progress: impl FnMut(CrawlProgress),

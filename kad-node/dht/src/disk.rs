@@ -4,6 +4,7 @@ use std::path::Path;
 
 /// The space of a file system, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DiskSpace {
     /// Total size.
     pub size: u64,

@@ -11,7 +11,8 @@ use kad_net::admission::InvalidGateConfig;
 use kad_net::quic::BindError;
 use kad_store::StoreError;
 
-use crate::{PeerError, Refusal, ReplicaCount};
+use crate::peers::PeerError;
+use crate::{Refusal, ReplicaCount};
 
 /// Why a node could not be started. No task is left running.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +22,7 @@ pub enum SpawnError {
     #[error(transparent)]
     Bind(#[from] BindError),
     /// The listening or external address has this port. Peers at public addresses ignore ports below
-    /// 1024 ([`Scope::Global`](crate::Scope::Global)), so the node could never become their server.
+    /// 1024 ([`Scope::Global`](crate::net::Scope::Global)), so the node could never become their server.
     /// A node may use such a port if it listens at a private address, and has no public bootstrap node.
     #[error("port {0} cannot be used: peers at public addresses ignore ports below 1024")]
     SystemPort(u16),
@@ -170,7 +171,7 @@ pub enum NodeError {
     /// No usable node answers at an address.
     #[error(transparent)]
     Peer(Box<PeerError>),
-    /// The operation has panicked with this message, for instance in a [`Backend`](crate::Backend).
+    /// The operation has panicked with this message, for instance in a [`Backend`](crate::local_store::Backend).
     /// The node continues.
     #[error("the operation has panicked: {0}")]
     Panicked(String),
@@ -314,7 +315,7 @@ mod tests {
     use std::{io, iter};
 
     use super::*;
-    use crate::PeerErrorKind::{self, ThisNode, Timeout};
+    use crate::peers::PeerErrorKind::{self, ThisNode, Timeout};
 
     fn message(errors: &[(&str, PeerErrorKind)], lookup: Option<QueryError>) -> String {
         let bootstrap = errors.iter().map(|(peer, kind)| PeerError {

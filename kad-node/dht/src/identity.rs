@@ -1,11 +1,10 @@
 //! The key file: a [secret](crate::unstable::secrets) that only its owner can read.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use kad_core::Keypair;
-use zeroize::Zeroizing;
+pub use zeroize::Zeroizing;
 
 use crate::unstable::atomic_file::{self, Existing};
 use crate::unstable::{private, secrets};

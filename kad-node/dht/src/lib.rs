@@ -19,7 +19,7 @@
 //! | `node` | the handle [`Node`] |
 //! | `connectivity` | joining, server or client mode, peer record, port mapping, mDNS |
 //! | `engine` | the driver of the state machine in `kad-core`, and its handle |
-//! | `storage` | the writer of the store, the [`Validator`], the [`DenyList`], the data directory |
+//! | `storage` | the writer of the store, the [`Validator`], the deny list, the data directory |
 //! | `transport` | any transport as a trait object |
 //! | `environment`, `tasks` | clocks, random numbers and threads; lasting tasks |
 #![forbid(unsafe_code)]
@@ -42,54 +42,96 @@ pub mod testing;
 mod transport;
 pub mod unstable;
 
-pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
+pub use self::builder::{Builder, DEFAULT_NETWORK};
 pub use self::connectivity::mode::{Mode, ModePolicy};
-pub use self::crawl::{CrawlOptions, CrawlReport};
-pub use self::disk::DiskSpace;
-pub use self::engine::address_filter::IgnoredAddress;
 pub use self::engine::handlers::Call;
-pub use self::engine::join_state::JoinState;
 pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
+pub use self::node::operations::{Get, Put, Watch};
 pub use self::node::{
-    Answers, ApplicationProblem, Ban, BatchReport, CallError, Change, Closest, ConnectError,
-    DEFAULT_TTL, Destination, ForgetError, Health, HealthState, KeyOutcome, KeyValueStore,
-    KvOptions, LeaveError, LeaveProgress, LocalRecord, MutableOptions, MutableValue, Node,
-    NodeLocation, NodeStats, Pair, PeerAnswer, PeerContacts, PeerInfo, Pong, Problem, Provider,
-    PutOptions, Records, ReplicaCount, Revalidated, ShutdownReport, Stored, Value, Watch,
-    WatchOptions, topic_key,
+    Answers, CallError, Change, Closest, DEFAULT_TTL, Node, NodeLocation, Pair, PeerAnswer, Pong,
+    Provider, ReplicaCount, ShutdownReport, SignedValue, Stored, Value, topic_key,
 };
-pub use self::peer::{Peer, PeerError, PeerErrorKind};
-pub use self::storage::StorageStats;
-pub use self::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
+pub use self::peer::Peer;
 pub use self::storage::validator::{
     Decision, Entry, RecordOrigin, Refusal, VALIDATION_DEADLINE, Validator,
 };
 
 // Types of the other crates in signatures of this one.
 pub use bytes::Bytes;
-pub use kad_core::outcome::{
-    Finished, Holder, QueryStats, ReplicaCensus, RequestOutcome, Traced, TracedRequest,
-};
-pub use kad_core::protocol::{Failure, MAX_CALL_BYTES, Rejection, Space};
-pub use kad_core::record::{Content, ReplicaClass, Slot, signed_key};
-pub use kad_core::replication::StoringNode;
+pub use kad_core::protocol::MAX_CALL_BYTES;
+pub use kad_core::record::{Content, signed_key};
 pub use kad_core::{
-    Access, BanTarget, Checked, Config, Contact, ErrorChain, Event, Key, Keypair, Kind, Listing,
-    MAX_BANS, NetworkId, NetworkKind, NodeId, Parameters, ParseBanTargetError, PublicKey,
-    QueryError, QueryId, Record, RecordError, RecordType, RecordTypeId, Rules, Stats, Subkey,
-    Subnet, TooManyBans, UnixTime,
+    Checked, Config, Contact, ErrorChain, Event, Key, Keypair, Kind, Listing, NetworkId,
+    NetworkKind, NodeId, Parameters, PublicKey, QueryError, Record, RecordError, RecordType,
+    RecordTypeId, Rules, Subkey, UnixTime,
 };
-pub use kad_net::admission::{Applicant, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked};
-pub use kad_net::nat::candidates::{Candidate, CandidateKind};
-pub use kad_net::nat::observation::NatMapping;
-pub use kad_net::peer_record::PeerRecord;
-pub use kad_net::quic::ConnectError as DialError;
-pub use kad_net::quic::{
-    Admission, BindError, Connection, ConnectionError, DatagramError, DatagramSocket,
-    InvalidProtocol, ListenError, Listener, NodeAddress, PathKind, PathReport, Protocol,
-    QuicLimits, Stream, StreamError,
-};
-pub use kad_net::wire::Scope;
-pub use kad_net::{Answer, Transport, TransportStats, WireAddress};
-pub use kad_store::{Backend, Limits, StoreError};
-pub use zeroize::Zeroizing;
+pub use kad_net::quic::{NodeAddress, Protocol};
+
+/// The storing nodes of a network, and how a node leaves: the types of [`Node::cluster`].
+pub mod cluster {
+    pub use kad_core::replication::StoringNode;
+
+    pub use crate::node::{Cluster, ForgetError, LeaveError, LeaveProgress};
+}
+
+/// Counters, health and traces: the types of [`Node::diagnostics`].
+pub mod diagnostics {
+    pub use kad_core::outcome::{
+        Finished, Holder, QueryStats, ReplicaCensus, RequestOutcome, Traced, TracedRequest,
+    };
+    pub use kad_core::protocol::{Failure, Rejection, Space};
+    pub use kad_core::{QueryId, Stats};
+    pub use kad_net::TransportStats;
+
+    pub use crate::engine::address_filter::IgnoredAddress;
+    pub use crate::engine::join_state::JoinState;
+    pub use crate::node::{
+        ApplicationProblem, Diagnostics, Health, HealthProblem, HealthState, NodeStats,
+        PeerContacts,
+    };
+    pub use crate::storage::StorageStats;
+}
+
+/// The store of one node, its limits and its deny list: the types of [`Node::local_store`].
+pub mod local_store {
+    pub use kad_core::record::{ReplicaClass, Slot};
+    pub use kad_store::{Backend, Limits, StoreError};
+
+    pub use crate::disk::DiskSpace;
+    pub use crate::node::{LocalRecord, LocalStore, Revalidated};
+    pub use crate::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
+}
+
+/// Connections between peers, NAT traversal, and custom transports.
+pub mod net {
+    pub use kad_net::nat::candidates::{Candidate, CandidateKind};
+    pub use kad_net::nat::observation::NatMapping;
+    pub use kad_net::peer_record::PeerRecord;
+    pub use kad_net::quic::{
+        Admission, BindError, ConnectError as DialError, Connection, ConnectionError,
+        DatagramError, DatagramSocket, InvalidProtocol, ListenError, Listener, PathKind,
+        PathReport, QuicLimits, Stream, StreamError,
+    };
+    pub use kad_net::wire::Scope;
+    pub use kad_net::{Answer, Transport, WireAddress};
+
+    pub use crate::builder::Mdns;
+    pub use crate::node::{ConnectError, Destination};
+}
+
+/// The handles for the kinds of record, and the bulk operations.
+pub mod operations {
+    pub use crate::node::operations::{
+        GetMany, ImmutableValues, Providers, PutMany, Records, SignedRecords, kind,
+    };
+    pub use crate::node::{BatchReport, KeyOutcome};
+}
+
+/// Contacts, bans, and the admission of peers: the types of [`Node::peers`].
+pub mod peers {
+    pub use kad_core::{Access, BanTarget, MAX_BANS, ParseBanTargetError, Subnet, TooManyBans};
+    pub use kad_net::admission::{Applicant, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked};
+
+    pub use crate::node::{Ban, PeerInfo, Peers};
+    pub use crate::peer::{PeerError, PeerErrorKind};
+}

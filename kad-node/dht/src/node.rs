@@ -4,6 +4,7 @@ mod announcer;
 mod call;
 mod capacity;
 mod connect;
+mod diagnostics;
 mod extend_ttl;
 mod external_address;
 mod health;
@@ -15,6 +16,7 @@ mod leave;
 mod local;
 mod locate;
 mod many;
+pub(super) mod operations;
 mod peers;
 mod query;
 mod records;
@@ -29,19 +31,18 @@ mod write;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kad_core::limits::WriteLimits;
-use kad_core::outcome::{self, QueryStats};
+use kad_core::outcome::{self};
 use kad_core::{
-    Command, Config, Contact, Event, Kademlia, Key, Keypair, NetworkId, NetworkKind, NodeId,
-    Parameters, Rules, Stats, UnixTime,
+    Command, Config, Contact, Event, Key, Keypair, NetworkId, NetworkKind, NodeId, Parameters,
+    Rules, Stats, UnixTime,
 };
 use kad_net::admission::Gate;
 use kad_net::nat::reachability::Mode;
-use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use kad_net::{BoxFuture, Transport as _, TransportStats};
@@ -54,34 +55,33 @@ use tokio::time::Instant;
 pub use self::call::CallError;
 pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
+pub use self::diagnostics::Diagnostics;
 pub use self::extend_ttl::Extended;
-pub use self::health::{ApplicationProblem, Health, HealthState, Problem};
+pub use self::health::{ApplicationProblem, Health, HealthProblem, HealthState};
 pub(super) use self::hooks::Applications;
-pub use self::key_value::{KeyValueStore, KvOptions, Pair};
+pub use self::key_value::Pair;
 pub(super) use self::leasing_writes::LeasingWrites;
-pub use self::leave::{ForgetError, LeaveError, LeaveProgress};
-pub use self::local::{LocalRecord, Revalidated};
+pub use self::leave::{Cluster, ForgetError, LeaveError, LeaveProgress};
+pub use self::local::{LocalRecord, LocalStore, Revalidated};
 pub use self::locate::NodeLocation;
 pub use self::many::{BatchReport, KeyOutcome};
-pub use self::peers::Ban;
+pub use self::peers::{Ban, Peers};
 pub use self::query::{Answers, PeerAnswer};
 pub use self::records::topic_key;
 pub use self::replicas::ReplicaCount;
 pub use self::results::{
-    Closest, MutableValue, PeerContacts, PeerInfo, Pong, Provider, Stored, Value,
+    Closest, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
 };
-pub use self::signed::MutableOptions;
 pub(super) use self::typed::CatchPanics;
-pub use self::typed::Records;
 pub(crate) use self::version_cache::VersionCache;
+pub use self::watch::Change;
 pub(crate) use self::watch::Subscriptions;
-pub use self::watch::{Change, Watch, WatchOptions};
-pub use self::write::PutOptions;
 pub(super) use self::write::RecordLocks;
+pub use self::write::WriteOptions;
 use crate::connectivity::duplicate::Conflict;
 use crate::connectivity::mode::Reachability;
 use crate::connectivity::peer_record::PublisherHandle;
-use crate::engine::address_filter::{AddressFilter, IgnoredAddress};
+use crate::engine::address_filter::AddressFilter;
 use crate::engine::call_limits::CallLimits;
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::DriverHandle;
@@ -89,12 +89,11 @@ use crate::engine::handlers::Handlers;
 use crate::engine::join_state::JoinState;
 use crate::environment::Environment;
 use crate::error::{JoinError, NodeError, NodeFailure};
-use crate::peer::{Peer, identify};
-use crate::storage::deny::DenyList;
+use crate::peer::Peer;
 use crate::storage::hooks::AllStoreHooks;
 use crate::storage::policy::Policy;
 use crate::storage::saved_state::SavedState;
-use crate::storage::{self, Storage, StorageStats};
+use crate::storage::{Storage, StorageStats};
 use crate::tasks::{TaskGuard, Tasks};
 use crate::transport::NodeTransport;
 
@@ -273,102 +272,19 @@ impl Node {
         *self.inner.mode.borrow() == Mode::Client
     }
 
-    /// Server or client mode, now and after each change. The mode changes only with
-    /// [`ModePolicy::Auto`](crate::ModePolicy); the log gives the reason.
-    #[must_use]
-    pub fn mode(&self) -> Receiver<Mode> {
-        self.inner.mode.clone()
-    }
-
-    /// The addresses at which peers reach this node, its relays and the class of its NAT, as
-    /// detected so far. `None` with a transport that does not detect them.
-    #[must_use]
-    pub fn reachability(&self) -> Option<PeerRecord<NodeAddress>> {
-        let reachability = self.inner.reachability.as_ref()?;
-        Some(reachability.borrow().peer_record.clone())
-    }
-
-    /// Whether the node stores records for others now.
-    #[must_use]
-    pub fn is_storing(&self) -> bool {
+    pub(crate) fn is_storing(&self) -> bool {
         self.inner.config.stores && !self.is_client()
     }
 
-    /// Replaces the deny list, and returns the number of stored records that were removed because
-    /// of it.
-    ///
-    /// An application may remove further records, such as those that a denied record refers to.
-    /// They are not refused, so they return from nodes that do not deny that record.
-    ///
-    /// The new list applies immediately. Removing records reads the whole store; it continues if
-    /// this future is dropped.
-    ///
-    /// # Errors
-    /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some
-    /// records were not removed.
-    pub async fn set_deny_list(&self, list: DenyList) -> Result<u64, NodeError> {
-        self.inner.gate.set_listed_bans(list.bans());
-        self.inner.policy.set_deny_list(list);
-        let node = self.clone();
-        let purge = tokio::spawn(async move {
-            let Inner {
-                storage,
-                reader,
-                policy,
-                store_hooks,
-                rules,
-                environment,
-                ..
-            } = &*node.inner;
-            storage::purge(
-                storage,
-                reader,
-                policy.denied(),
-                store_hooks,
-                rules,
-                environment,
-            )
-            .await
-        });
-        purge.await.unwrap_or(Err(NodeError::Stopped))
-    }
-
-    /// The network of this node.
-    #[must_use]
-    pub fn network(&self) -> NetworkId {
-        self.inner.network
-    }
-
-    /// Whether the network is a cluster, private or open; see
-    /// [`Builder::network_kind`](crate::Builder::network_kind).
-    #[must_use]
-    pub fn network_kind(&self) -> NetworkKind {
+    pub(crate) fn network_kind(&self) -> NetworkKind {
         self.inner.network_kind
     }
 
-    /// Whether the node belongs to no network; see
-    /// [`Builder::standalone_by_default`](crate::Builder::standalone_by_default).
-    #[must_use]
-    pub fn is_standalone(&self) -> bool {
-        self.inner.is_standalone
-    }
-
-    /// The addresses that this node accepts in peer records and provider records: the scope that
-    /// was [chosen](crate::Builder::scope), or else [`Scope::Global`] from the first message of a
-    /// peer at a public address on.
-    #[must_use]
-    pub fn scope(&self) -> Scope {
+    pub(crate) fn scope(&self) -> Scope {
         self.inner.addresses.record_scope()
     }
 
-    /// The latest addresses that peers have returned and this node does not use: at most 8, of the
-    /// last two hours.
-    #[must_use]
-    pub fn ignored_addresses(&self) -> Vec<IgnoredAddress> {
-        self.inner.addresses.ignored()
-    }
-
-    /// The key pair of this node, for [`put_mutable`](Self::put_mutable) under its own key.
+    /// The key pair of this node, which is the default [owner](crate::Put::owner) of its records.
     #[must_use]
     pub fn keypair(&self) -> &Keypair {
         &self.inner.keypair
@@ -380,9 +296,7 @@ impl Node {
         &self.inner.rules
     }
 
-    /// The progress of joining the network.
-    #[must_use]
-    pub fn join_state(&self) -> JoinState {
+    pub(crate) fn join_state(&self) -> JoinState {
         self.inner.join.borrow().clone()
     }
 
@@ -440,34 +354,6 @@ impl Node {
         }
     }
 
-    /// Waits until this node is refused, within 30 s of its start, because another running process
-    /// has its key. The program should then [shut it down](Self::shutdown). Only a fresh signature of
-    /// that process counts; the word of a peer is logged.
-    pub async fn refused_as_duplicate(&self) {
-        let mut conflict = self.inner.key_conflict.clone();
-        if conflict
-            .wait_for(|conflict| *conflict == Conflict::AtStart)
-            .await
-            .is_err()
-        {
-            std::future::pending::<()>().await;
-        }
-    }
-
-    /// Whether this node has had proof of another process with its key since its start.
-    #[must_use]
-    pub fn has_duplicate_key(&self) -> bool {
-        *self.inner.key_conflict.borrow() != Conflict::None
-            || self.inner.transport.stats().has_duplicate_key
-    }
-
-    /// The reason why the store accepts no records now, for instance a full disk or a hanging
-    /// database; `None` while it works.
-    #[must_use]
-    pub fn store_error(&self) -> Option<Arc<StoreError>> {
-        self.inner.storage.error()
-    }
-
     /// Joins again through the known contacts and these peers: looks up the node's own id, and one
     /// contact for each empty bucket. Returns the number of contacts. The buckets are then filled
     /// in the background.
@@ -476,17 +362,9 @@ impl Node {
     /// [`NodeError::Peer`] if a peer cannot be used, [`NodeError::Query`] if no peer answers.
     pub async fn bootstrap(&self, peers: &[Peer]) -> Result<usize, NodeError> {
         let found =
-            futures::future::try_join_all(peers.iter().map(|peer| self.identify(peer))).await?;
+            futures::future::try_join_all(peers.iter().map(|peer| self.peers().identify(peer)))
+                .await?;
         self.inner.engine.bootstrap(found).await
-    }
-
-    /// Finds the contact at an address.
-    ///
-    /// # Errors
-    /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or
-    /// belongs to another network.
-    pub async fn identify(&self, peer: &Peer) -> Result<Contact<NodeAddress>, NodeError> {
-        Ok(identify(&self.inner.transport, peer).await?)
     }
 
     /// The k nodes closest to `target`, closest first, without this one.
@@ -497,25 +375,13 @@ impl Node {
         let (outcome::Closest(contacts), stats) =
             self.inner.engine.ask(Command::FindNode { target }).await?;
         let with_metadata =
-            |contact: &Contact<NodeAddress>| Some((contact.id, self.metadata_of(contact.id)?));
+            |contact: &Contact<NodeAddress>| Some((contact.id, self.peers().metadata(contact.id)?));
         let metadata = contacts.iter().filter_map(with_metadata).collect();
         Ok(Closest {
             contacts,
             metadata,
             stats,
         })
-    }
-
-    /// Like [`closest`](Self::closest), with each request of the lookup. If no node answers, the
-    /// trace shows why.
-    ///
-    /// # Errors
-    /// [`NodeError::Query`] if no node is known.
-    pub async fn trace(
-        &self,
-        target: Key,
-    ) -> Result<(outcome::Traced<NodeAddress>, QueryStats), NodeError> {
-        self.inner.engine.ask(Command::Trace { target }).await
     }
 
     /// Pings a node. The answer has its clock and the address from which it sees this node.
@@ -529,39 +395,6 @@ impl Node {
         Ok(self.inner.engine.ask(Command::Ping { contact }).await?.0)
     }
 
-    /// Asks one node for the contacts that it knows closest to `target`. The answer is not verified
-    /// and may name dead nodes.
-    ///
-    /// # Errors
-    /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
-    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its subnet prevented
-    /// the request.
-    pub async fn ask_closest(
-        &self,
-        contact: Contact<NodeAddress>,
-        target: Key,
-    ) -> Result<PeerContacts, NodeError> {
-        let (answer, _) = self
-            .inner
-            .engine
-            .ask(Command::QueryPeer { contact, target })
-            .await?;
-        Ok(PeerContacts::of(answer))
-    }
-
-    /// Calls `observer` with the kind (`lookup`, `read` or `write`) and the cost of each such query
-    /// of the application, for example for a histogram. It must not block. A node has one observer;
-    /// later calls have no effect.
-    pub fn observe_queries(
-        &self,
-        observer: impl Fn(&'static str, QueryStats) + Send + Sync + 'static,
-    ) {
-        self.inner
-            .engine
-            .observer
-            .get_or_init(|| Box::new(observer));
-    }
-
     /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest
     /// ones, and gets their number.
     #[must_use]
@@ -569,67 +402,9 @@ impl Node {
         self.inner.events.subscribe()
     }
 
-    /// The contacts of the routing table, each with its bucket: the length in bits of the prefix
-    /// shared with this node's id.
-    ///
-    /// # Errors
-    /// [`NodeError::Stopped`].
-    pub async fn contacts(&self) -> Result<Vec<(u32, Contact<NodeAddress>)>, NodeError> {
-        self.inner
-            .engine
-            .inspect(|machine| {
-                let local = machine.local_id().to_key();
-                let contacts = machine
-                    .table()
-                    .contacts()
-                    .map(|entry| entry.contact.clone());
-                let with_bucket = |contact: Contact<NodeAddress>| {
-                    (contact.id.distance(local).leading_zeros(), contact)
-                };
-                contacts.map(with_bucket).collect()
-            })
-            .await
-    }
-
-    /// The contacts of the routing table with their measurements and metadata.
-    ///
-    /// # Errors
-    /// [`NodeError::Stopped`].
-    pub async fn peers(&self) -> Result<Vec<PeerInfo>, NodeError> {
-        let gate = self.inner.gate.clone();
-        self.inner
-            .engine
-            .inspect(move |machine| {
-                let entries = machine.table().contacts();
-                entries
-                    .map(|entry| PeerInfo {
-                        contact: entry.contact.clone(),
-                        rtt: entry.rtt,
-                        failures: entry.failures,
-                        metadata: gate.metadata(entry.contact.id),
-                    })
-                    .collect()
-            })
-            .await
-    }
-
-    /// Counters of the node, its transport and its store.
-    ///
-    /// # Errors
-    /// [`NodeError::Stopped`].
-    pub async fn stats(&self) -> Result<NodeStats, NodeError> {
-        let core = self.inner.engine.inspect(Kademlia::stats).await?;
-        Ok(NodeStats {
-            core,
-            transport: self.inner.transport.stats(),
-            storage: self.inner.storage.stats(),
-            repair_bytes: self.inner.repair_bytes.load(Ordering::Relaxed),
-        })
-    }
-
     /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work,
     /// cancels queries, flushes the store, saves the contacts, and closes the connections. It hands
-    /// no records over; a node that will not return should [`leave`](Self::leave) first. It waits
+    /// no records over; a node that will not return should [`leave`](Cluster::leave) first. It waits
     /// at most 5 s for the store.
     ///
     /// # Errors
@@ -637,7 +412,7 @@ impl Node {
     pub async fn shutdown(&self) -> Result<ShutdownReport, NodeError> {
         // Another process with this key still needs the record.
         if let Some(publisher) = &self.inner.publisher
-            && !self.has_duplicate_key()
+            && !self.diagnostics().has_duplicate_key()
         {
             publisher.clone().withdraw().await;
         }

@@ -9,7 +9,7 @@
 //! # use kad_dht as kad_node;
 //! use std::time::Duration;
 //!
-//! use kad_node::{Node, PutOptions, testing};
+//! use kad_node::{Node, testing};
 //!
 //! const HOUR: Duration = Duration::from_secs(3600);
 //!
@@ -17,20 +17,19 @@
 //!     network.set_latency(Duration::from_millis(20)..=Duration::from_millis(80));
 //!     let nodes = network.start_many(10, Node::builder()).await?;
 //!
-//!     let options = PutOptions::default().ttl(HOUR);
-//!     let note = nodes[0].put("for an hour", options).await?;
-//!     let leased = nodes[0].put("for good", options.republish(true)).await?;
+//!     let note = nodes[0].immutable().put("for an hour").ttl(HOUR).await?;
+//!     let leased = nodes[0].immutable().put("for good").ttl(HOUR).republish().await?;
 //!
 //!     // The writer loses its power for a while, and returns with its store.
 //!     network.crash(&nodes[0]).await;
 //!     network.sleep(HOUR / 2).await;
-//!     assert!(nodes[1].get(note.key).await?.is_some());
+//!     assert!(nodes[1].immutable().get(note.key).await?.is_some());
 //!     network.restart(&nodes[0]).await?;
 //!
 //!     // Two days later, only the leased value is left.
 //!     network.sleep(48 * HOUR).await;
-//!     assert!(nodes[1].get(note.key).await?.is_none());
-//!     assert!(nodes[1].get(leased.key).await?.is_some());
+//!     assert!(nodes[1].immutable().get(note.key).await?.is_none());
+//!     assert!(nodes[1].immutable().get(leased.key).await?.is_some());
 //!     Ok::<_, Box<dyn std::error::Error>>(())
 //! })?;
 //! # Ok::<_, Box<dyn std::error::Error>>(())

@@ -23,18 +23,16 @@ use kad_store::{Meta, Reader, StoreError};
 pub use crate::builder::{Attachment, ClosedNetwork};
 #[cfg(all(fuzzing, feature = "mdns"))]
 pub use crate::connectivity::mdns::fuzzing as mdns_fuzzing;
+use crate::diagnostics::{ApplicationProblem, HealthState};
 pub use crate::engine::holdings::Check;
 pub use crate::environment::Environment;
-pub use crate::node::Extended;
 pub use crate::node::holders::{HolderCount, HolderCounter};
 pub use crate::node::hooks::{Application, HookFuture};
+pub use crate::node::{Extended, WriteOptions};
 pub use crate::storage::Storage;
 pub use crate::storage::hooks::StoreHooks;
 pub use crate::tasks::{TaskGuard, Tasks};
-use crate::{
-    ApplicationProblem, Builder, HealthState, Node, NodeError, PutOptions, ReplicaCount,
-    SpawnError, Value,
-};
+use crate::{Builder, Node, NodeError, Put, ReplicaCount, SpawnError, Value};
 
 pub mod atomic_file;
 pub mod private;
@@ -57,6 +55,12 @@ pub fn problem(
     cause: impl std::error::Error + Send + Sync + 'static,
 ) -> ApplicationProblem {
     ApplicationProblem::new(state, cause)
+}
+
+/// Replaces all options of a write, whether they apply to its kind or not.
+pub fn with_options<K>(mut put: Put<K>, options: WriteOptions) -> Put<K> {
+    *put.options() = options;
+    put
 }
 
 /// Explains why a write has fewer than `needed` replicas, in the words of the node's own errors.
@@ -179,10 +183,10 @@ impl<'a> Internals<'a> {
         self.read_store(move |reader| reader.read_meta(read)).await
     }
 
-    /// Like [`Node::get`], but asks one holder at a time, so that a large value is transferred once.
+    /// Reads an immutable value from one holder at a time, so that it is transferred once.
     ///
     /// # Errors
-    /// As for [`Node::get`].
+    /// As for [`Get`](crate::Get).
     pub async fn get_large(self, key: Key) -> Result<Option<Value>, NodeError> {
         self.node.read_value(key, Read::Large).await
     }
@@ -197,7 +201,7 @@ impl<'a> Internals<'a> {
         keys: Vec<Key>,
         class: ReplicaClass,
         expiry: UnixTime,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<Extended, NodeError> {
         self.node.extend_ttl(keys, class, expiry, options).await
     }
@@ -212,14 +216,14 @@ impl<'a> Internals<'a> {
 
     /// The bytes of new records of a class that writes with these options can still store. `None`
     /// if that is unknown: the network has more than k nodes, or too few of them answer.
-    pub async fn capacity(self, class: ReplicaClass, options: PutOptions) -> Option<u64> {
+    pub async fn capacity(self, class: ReplicaClass, options: WriteOptions) -> Option<u64> {
         self.node.capacity(class, options).await
     }
 
-    /// Like [`Node::replicas`], for only the records that this node republishes.
+    /// Like [`Diagnostics::replicas`](crate::diagnostics::Diagnostics::replicas), for only the records that this node republishes.
     ///
     /// # Errors
-    /// As for [`Node::replicas`].
+    /// As for [`Diagnostics::replicas`](crate::diagnostics::Diagnostics::replicas).
     pub async fn count_republished(self) -> Result<ReplicaCensus, NodeError> {
         self.node.count(true).await
     }

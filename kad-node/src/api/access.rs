@@ -28,7 +28,7 @@ pub struct Hosts {
 
 /// The tokens and hosts of [`Api::authenticated_router`](super::Api::authenticated_router).
 #[derive(Clone)]
-pub struct Access {
+pub struct ApiAccess {
     pub(super) hosts: Hosts,
     /// Hashes are compared in constant time.
     token: Option<blake3::Hash>,
@@ -66,7 +66,7 @@ impl Hosts {
     }
 }
 
-impl Access {
+impl ApiAccess {
     /// Admits requests with `Authorization: Bearer TOKEN`. The token should have at least 128
     /// random bits.
     #[must_use]
@@ -127,7 +127,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 pub(super) async fn check_token(
-    State((api, access)): State<(Api, Arc<Access>)>,
+    State((api, access)): State<(Api, Arc<ApiAccess>)>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {

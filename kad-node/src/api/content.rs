@@ -21,7 +21,7 @@ use super::Api;
 use super::extract::{Target, header, parse};
 use super::turns::{Pieces, Turn};
 use super::types::{Code, KEY_HEADER, Problem, SECRET_HEADER};
-use crate::files::directory::{Directory, Entry, EntryKind};
+use crate::files::directory::{Directory, DirectoryEntry, EntryKind};
 use crate::files::{OpenFile, Reference};
 
 /// All bytes but the unreserved characters of RFC 3986.
@@ -44,7 +44,7 @@ pub(super) struct Location {
 /// A stored file, or a file in a stored directory.
 pub(super) struct Content {
     pub(super) file: OpenFile,
-    pub(super) entry: Option<Entry>,
+    pub(super) entry: Option<DirectoryEntry>,
     cache_control: &'static str,
 }
 
@@ -92,7 +92,11 @@ impl Location {
 }
 
 /// The entry with this path, which must be of this kind.
-pub(super) fn find(directory: &Directory, path: &[u8], kind: EntryKind) -> Result<Entry, Problem> {
+pub(super) fn find(
+    directory: &Directory,
+    path: &[u8],
+    kind: EntryKind,
+) -> Result<DirectoryEntry, Problem> {
     let (code, what) = match directory.entry(path) {
         Some(entry) if entry.kind == kind => return Ok(entry),
         Some(entry) if entry.kind == EntryKind::Directory => (Code::IsADirectory, "is a directory"),

@@ -23,7 +23,7 @@ use super::extract::{Target, header};
 use super::server::Connection;
 use super::turns::{Pieces, Turn};
 use super::types::{Code, Problem};
-use crate::files::directory::{Directory, Entry, EntryKind};
+use crate::files::directory::{Directory, DirectoryEntry, EntryKind};
 use crate::members::NameOrId;
 
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-downloads";
@@ -133,7 +133,7 @@ async fn browse(
         // Other clients than browsers get the ZIP file.
         return add_slash();
     }
-    let media_type = media_type(content.entry.as_ref().map_or(b"", Entry::name));
+    let media_type = media_type(content.entry.as_ref().map_or(b"", DirectoryEntry::name));
     let response = content.respond(request, turn).await?;
     Ok((
         response
@@ -166,7 +166,7 @@ fn listing(directory: &Arc<Directory>, path: Vec<u8>) -> Pieces {
          <title>{title}</title>\n<style>{STYLE}</style>\n<h1>{title}</h1>\n<table>\n<tr><th>Name<th>Bytes\n{parent}"
     );
     let directory = Arc::downgrade(directory);
-    let mut after = None::<Entry>;
+    let mut after = None::<DirectoryEntry>;
     let rows = std::iter::from_fn(move || {
         let Some(directory) = directory.upgrade() else {
             return Some(Err(Problem::new(
@@ -174,8 +174,8 @@ fn listing(directory: &Arc<Directory>, path: Vec<u8>) -> Pieces {
                 "too many directories are being listed",
             )));
         };
-        let entries = directory.children(&path, after.as_ref().map(Entry::name));
-        let mut entries: Vec<Entry> = entries.take(ROWS_PER_PIECE).collect();
+        let entries = directory.children(&path, after.as_ref().map(DirectoryEntry::name));
+        let mut entries: Vec<DirectoryEntry> = entries.take(ROWS_PER_PIECE).collect();
         let rows = entries.iter().fold(String::new(), add_row);
         after = Some(entries.pop()?);
         Some(Ok(rows))
@@ -187,7 +187,7 @@ fn listing(directory: &Arc<Directory>, path: Vec<u8>) -> Pieces {
     stream::iter(pieces.map(|piece| piece.map(Into::into))).boxed()
 }
 
-fn add_row(mut rows: String, entry: &Entry) -> String {
+fn add_row(mut rows: String, entry: &DirectoryEntry) -> String {
     let link = encode(entry.name());
     let name = escape(entry.name());
     // Writing to a string cannot fail.

@@ -18,7 +18,8 @@ use prometheus_client::registry::Registry;
 
 use super::Api;
 use super::types::{Health, HealthState, Problem};
-use crate::{DiskSpace, Node, NodeError};
+use crate::local_store::DiskSpace;
+use crate::{Node, NodeError};
 
 const FORMAT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -37,7 +38,7 @@ impl Latencies {
             queries: Family::new_with_constructor(histogram),
         };
         let queries = latencies.queries.clone();
-        node.observe_queries(move |kind, stats| {
+        node.diagnostics().observe_queries(move |kind, stats| {
             queries
                 .get_or_create(&[("kind", kind)])
                 .observe(stats.elapsed.as_secs_f64());
@@ -93,7 +94,7 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
         &shared.queues.gateway,
     ];
     let health = api.recent_health().await;
-    let stats = node.stats().await?;
+    let stats = node.diagnostics().stats().await?;
     let core = &stats.core;
     let transport = &stats.transport;
     let storage = &stats.storage;

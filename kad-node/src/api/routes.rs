@@ -9,6 +9,7 @@ mod leases;
 mod lookups;
 mod members;
 mod node;
+mod options;
 mod pins;
 mod providers;
 mod records;
@@ -26,12 +27,9 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use kad_core::{Keypair, NodeId};
 
-use super::types::{Problem, Timestamp, WriteQuery, Written};
+use super::types::{Problem, Timestamp, Written};
 use super::{Api, OPENAPI, extract, metrics};
-use crate::{PutOptions, Stored};
-
-/// The largest k of any network.
-const MAX_REPLICAS: usize = 32;
+use crate::Stored;
 
 /// Stored content must never run with the origin of the API.
 const ATTACHMENT: [(HeaderName, &str); 4] = [
@@ -134,49 +132,10 @@ impl Api {
         // A node that is still joining would count too few storing nodes. If joining fails, the
         // write decides.
         let _ = self.node.joined().await;
-        if !self.node.is_storing() {
-            self.node.count_storing_nodes().await?;
+        if !self.node.diagnostics().is_storing() {
+            self.node.cluster().count_storing_nodes().await?;
         }
         Ok(())
-    }
-
-    /// Prepares the write of a record, and returns its [options](Self::put_options).
-    async fn write_options(
-        &self,
-        query: &WriteQuery,
-        republished_ttl: Duration,
-    ) -> Result<PutOptions, Problem> {
-        let options = self.put_options(query, republished_ttl)?;
-        self.prepare_write().await?;
-        Ok(options)
-    }
-
-    /// The options of a write, which is republished unless it has a TTL. `republished_ttl` is the
-    /// default TTL of a republished write.
-    fn put_options(
-        &self,
-        query: &WriteQuery,
-        republished_ttl: Duration,
-    ) -> Result<PutOptions, Problem> {
-        let min_replicas = extract::count("min_replicas", query.min_replicas, MAX_REPLICAS)?;
-        if query.republish == Some(true) {
-            self.check_lasting()?;
-        }
-        // The response counts the replicas, so all holders are awaited.
-        let options = PutOptions::default()
-            .wait_for_all(true)
-            .min_replicas(min_replicas);
-        let republishes_by_default = query.ttl.is_none() && !self.shared.options.is_temporary;
-        let republish = query.republish.unwrap_or(republishes_by_default);
-        let default = if republish {
-            republished_ttl
-        } else {
-            options.ttl
-        }
-        .min(self.node.rules().max_ttl);
-        Ok(options
-            .republish(republish)
-            .ttl(query.ttl.map_or(default, |ttl| ttl.0)))
     }
 
     fn written(&self, stored: &Stored, writer: NodeId, is_leased: bool) -> Written {

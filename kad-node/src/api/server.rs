@@ -42,7 +42,7 @@ const FULL_DELAY: Duration = Duration::from_millis(10);
 
 /// A socket for [`serve`].
 #[derive(Debug)]
-pub enum Listener {
+pub enum ApiListener {
     /// A TCP port.
     Tcp(TcpListener),
     /// A Unix socket.
@@ -84,7 +84,7 @@ impl<S: Sync> FromRequestParts<S> for Connection {
 ///
 /// A client has 8 s for its headers. With 2,048 connections, or without a free file descriptor, the
 /// oldest idle connection is closed for a new connection.
-pub async fn serve(listener: impl Into<Listener>, router: Router) {
+pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
     let listener = listener.into();
     let mut tasks = JoinSet::new();
     let mut open: VecDeque<(Connection, AbortHandle)> = VecDeque::new();
@@ -163,7 +163,7 @@ async fn serve_connection(stream: Stream, connection: Connection, router: Router
     }
 }
 
-impl Listener {
+impl ApiListener {
     async fn accept(&self) -> io::Result<Stream> {
         match self {
             Self::Tcp(listener) => {
@@ -177,13 +177,13 @@ impl Listener {
     }
 }
 
-impl From<TcpListener> for Listener {
+impl From<TcpListener> for ApiListener {
     fn from(listener: TcpListener) -> Self {
         Self::Tcp(listener)
     }
 }
 
-impl From<UnixListener> for Listener {
+impl From<UnixListener> for ApiListener {
     fn from(listener: UnixListener) -> Self {
         Self::Unix(listener)
     }

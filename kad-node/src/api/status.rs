@@ -12,7 +12,9 @@ use super::Api;
 use super::types::{
     Contact, Health, HealthState, IgnoredAddress, Membership, Mode, NetworkKind, Status, Storage,
 };
-use crate::{AppNode, DiskSpace, NodeAddress, NodeError, NodeStats, StorageStats};
+use crate::diagnostics::{NodeStats, StorageStats};
+use crate::local_store::DiskSpace;
+use crate::{AppNode, NodeAddress, NodeError};
 
 /// What the status says about a node that belongs to no network.
 pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node member \
@@ -27,8 +29,8 @@ impl Api {
     pub(super) async fn status(&self, health: Health) -> Result<Status, NodeError> {
         let node = &self.node;
         let options = &self.shared.options;
-        let stats = node.stats().await?;
-        let reachability = node.reachability().unwrap_or_default();
+        let stats = node.diagnostics().stats().await?;
+        let reachability = node.diagnostics().reachability().unwrap_or_default();
         let mut addresses = addresses(&node.local().address);
         addresses.extend(
             reachability
@@ -39,6 +41,7 @@ impl Api {
         addresses.sort_unstable();
         addresses.dedup();
         let ignored = node
+            .diagnostics()
             .ignored_addresses()
             .into_iter()
             .map(|ignored| IgnoredAddress {
@@ -59,12 +62,12 @@ impl Api {
             }),
             mode: mode_of(node),
             mode_reason: options.mode_reason(node),
-            network_kind: match node.network_kind() {
+            network_kind: match node.diagnostics().network_kind() {
                 crate::NetworkKind::Cluster => NetworkKind::Cluster,
                 crate::NetworkKind::Private => NetworkKind::Private,
                 crate::NetworkKind::Open => NetworkKind::Open,
             },
-            standalone: node.is_standalone(),
+            standalone: node.diagnostics().is_standalone(),
             addresses,
             ignored_addresses: ignored.collect(),
             relays: reachability
@@ -112,7 +115,7 @@ impl Api {
                  instance with NTP"
             ));
         }
-        if self.node.has_duplicate_key() {
+        if self.node.diagnostics().has_duplicate_key() {
             warnings.push(
                 "another node has used this node's key; stop the copy, then restart the original"
                     .to_owned(),
@@ -123,7 +126,7 @@ impl Api {
 
     /// How a node without peers gets one.
     fn second_node_hint(&self) -> &'static str {
-        if self.node.is_standalone() {
+        if self.node.diagnostics().is_standalone() {
             STANDALONE_HINT
         } else if self.node.is_member() {
             "start another member that holds replicas, or add a member with 'kad-node member add \
@@ -195,7 +198,8 @@ pub(super) fn named(node: &AppNode, contact: &crate::Contact<NodeAddress>) -> Co
             .map(|name| name.to_string()),
         // The metadata of a member is its certificate, which the name stands for.
         metadata: node
-            .metadata_of(contact.id)
+            .peers()
+            .metadata(contact.id)
             .filter(|metadata| !metadata.is_empty() && !node.is_member())
             .map(|metadata| super::types::Value::new(&metadata)),
         ..contact.into()

@@ -100,7 +100,7 @@ pub(crate) struct ChunkArgs {
 pub(crate) struct ReplicasArgs {
     /// Nodes that must acknowledge [default: a majority of the replica set]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
-    pub(crate) min_replicas: Option<u8>,
+    pub(crate) quorum: Option<u8>,
 }
 
 impl NodeArgs {

@@ -27,7 +27,8 @@ use crate::cli::hints;
 use crate::cli::log::LogFormat;
 use crate::files::Parity;
 use crate::members::JoinFile;
-use crate::{Apps, Builder, DEFAULT_NETWORK, Mdns, ModePolicy, NetworkKind, Peer, Scope};
+use crate::net::{Mdns, Scope};
+use crate::{Apps, Builder, DEFAULT_NETWORK, ModePolicy, NetworkKind, Peer};
 
 /// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;

@@ -8,7 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::{Backend, Builder, Call, Node, PeerRule, Protocol, RecordType, Validator};
+use crate::local_store::Backend;
+use crate::peers::PeerRule;
+use crate::{Builder, Call, Node, Protocol, RecordType, Validator};
 
 /// The name of the stock binary, with which the help and the hints are written.
 const STOCK_NAME: &str = "kad-node";

@@ -110,7 +110,7 @@ async fn put(args: PutArgs) -> CommandResult {
     let query = WriteQuery {
         ttl: args.ttl.map(Ttl),
         republish: args.republish.then_some(true),
-        min_replicas: args.replicas.min_replicas,
+        quorum: args.replicas.quorum,
     };
     let describe = |written: &Written| {
         if written.superseded {

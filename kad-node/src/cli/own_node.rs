@@ -10,7 +10,8 @@ use crate::cli::failure::Failure;
 use crate::cli::key::client_key;
 use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
-use crate::{AppNode, Builder, Mdns, Mode, ModePolicy, SpawnError};
+use crate::net::Mdns;
+use crate::{AppNode, Builder, Mode, ModePolicy, SpawnError};
 
 /// Limit on the shutdown of a node. Peers are notified immediately; the rest only waits for
 /// unanswered dials.
@@ -30,10 +31,10 @@ pub(crate) async fn with_own_node<T>(
     let join = async {
         let _progress = Progress::waiting("joining the network");
         let node = spawn(builder).await?;
-        let mut mode = node.mode();
+        let mut mode = node.diagnostics().mode();
         tokio::select! {
             biased;
-            () = node.refused_as_duplicate() => return Err(duplicate_key()),
+            () = node.diagnostics().refused_as_duplicate() => return Err(duplicate_key()),
             joined = node.joined() => joined?,
             Ok(_) = mode.wait_for(|mode| *mode == Mode::Server) => {}
         }
@@ -50,7 +51,7 @@ pub(crate) async fn run<T>(
 ) -> Result<T, Failure> {
     let result = tokio::select! {
         biased;
-        () = node.refused_as_duplicate() => Err(duplicate_key()),
+        () = node.diagnostics().refused_as_duplicate() => Err(duplicate_key()),
         result = work(node) => result,
         () = node.stopped() => Err(Failure::new(
             Code::Internal,

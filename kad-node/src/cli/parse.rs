@@ -7,10 +7,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytesize::ByteSize;
 use kad_core::{Key, UnixTime};
 
-use crate::Scope;
 use crate::api::types::Timestamp;
 use crate::files::Parity;
 use crate::files::pins::MAX_KEEP;
+use crate::net::Scope;
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {

@@ -15,7 +15,8 @@ use crate::cli::output::{CommandResult, Output};
 use crate::cli::own_node::{self, client};
 use crate::cli::saved_settings::SavedSettings;
 use crate::members::NameOrId;
-use crate::{AppNode, Mdns, NodeError, Peer, WireAddress as _};
+use crate::net::{Mdns, WireAddress as _};
+use crate::{AppNode, NodeError, Peer};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  kad-node ping home\n  kad-node ping 192.0.2.7:4000")]
@@ -104,6 +105,7 @@ async fn ping(node: &AppNode, peer: &Peer) -> CommandResult {
     let hint = "check the address, that the node is running, and that --network is the same; a \
                 member answers only members";
     let contact = node
+        .peers()
         .identify(peer)
         .await
         .map_err(|error| Failure::new(Code::NoAnswer, ErrorChain(&error)).with_hint(hint))?;
@@ -120,7 +122,7 @@ async fn ping(node: &AppNode, peer: &Peer) -> CommandResult {
             ),
             _ => error.into(),
         })?;
-    let free = match node.space(contact.clone()).await {
+    let free = match node.diagnostics().space(contact.clone()).await {
         Ok(space) => Some(space.free),
         Err(NodeError::Query(QueryError::Refused)) => None,
         Err(error) => return Err(error.into()),

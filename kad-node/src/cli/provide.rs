@@ -31,7 +31,7 @@ pub(crate) struct ProvideArgs {
     #[arg(long, value_name = "TEXT", value_parser = |text: &str| parse_short(text, MAX_PROVIDER_PAYLOAD))]
     payload: Option<String>,
     /// Withdraw the announcement
-    #[arg(long, conflicts_with_all = ["payload", "ttl", "republish", "min_replicas"])]
+    #[arg(long, conflicts_with_all = ["payload", "ttl", "republish", "quorum"])]
     withdraw: bool,
     #[command(flatten)]
     ttl: TtlArgs,

@@ -38,7 +38,8 @@ use crate::cli::output::{CommandResult, Output};
 use crate::cli::saved_settings::{self, SavedSettings};
 use crate::cli::signals::{Signals, catch_signal};
 use crate::cli::{daemon, member, own_node};
-use crate::{AppNode, Backend, DenyList, JoinError, SpawnError};
+use crate::local_store::{Backend, DenyList};
+use crate::{AppNode, JoinError, SpawnError};
 
 /// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows
 /// no more.
@@ -108,7 +109,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             () = api.left() => Stop::Left,
             () = api.membership_saved() => Stop::Restart,
             // This node has taken a shared store over, so the other process is about to stop.
-            () = node.refused_as_duplicate(), if !is_store_shared => Stop::DuplicateKey,
+            () = node.diagnostics().refused_as_duplicate(), if !is_store_shared => Stop::DuplicateKey,
         }
     };
     let stop = wait_for_stop(&node, &mut tasks, stop).await?;
@@ -237,7 +238,7 @@ async fn spawn(
                 tracing::warn!("{error}; give --join again at the next start");
             }
         }
-        if node.is_standalone() && is_new_key {
+        if node.diagnostics().is_standalone() && is_new_key {
             saved_settings::save_standalone_key(&standalone_key, data);
         }
         SavedSettings::save(&node, settings, &start.changes, start.saved.as_ref(), data);
@@ -308,7 +309,7 @@ async fn first_panic(tasks: &mut JoinSet<()>) -> Option<task::JoinError> {
 
 /// Logs once if there is no node to join. The node logs everything else itself.
 async fn watch_joining(node: AppNode) {
-    if node.is_standalone() {
+    if node.diagnostics().is_standalone() {
         tracing::info!("{STANDALONE_HINT}");
         return;
     }
@@ -336,7 +337,7 @@ async fn reload(node: AppNode, deny: Option<PathBuf>, mut hangup: Signal) {
             }
         };
         let entries = list.len();
-        match node.set_deny_list(list).await {
+        match node.local_store().set_deny_list(list).await {
             Ok(removed) => tracing::info!(entries, removed, "the deny list was reloaded"),
             Err(error) => {
                 tracing::error!(entries, error = %ErrorChain(&error), "the deny list is in effect, but denied \
@@ -350,7 +351,7 @@ async fn reload(node: AppNode, deny: Option<PathBuf>, mut hangup: Signal) {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
-    use crate::Mdns;
+    use crate::net::Mdns;
 
     use super::*;
     use crate::Node;

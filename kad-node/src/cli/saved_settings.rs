@@ -145,8 +145,8 @@ impl SavedSettings {
         let membership = settings.membership.as_ref();
         let state = State {
             authority: membership.map(|file| file.authority().to_string()),
-            standalone: node.is_standalone(),
-            network_kind: node.network_kind().into(),
+            standalone: node.diagnostics().is_standalone(),
+            network_kind: node.diagnostics().network_kind().into(),
             configured,
         };
         let write = || {

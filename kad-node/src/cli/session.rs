@@ -28,7 +28,8 @@ use crate::cli::own_node::{client, dht_client, with_own_node};
 use crate::cli::saved_settings::SavedSettings;
 use crate::cli::signals::Signals;
 use crate::members::{NameOrId, ResolveError};
-use crate::{Builder, Mdns, ModePolicy};
+use crate::net::Mdns;
+use crate::{Builder, ModePolicy};
 
 /// Contacts of a running node through which a temporary node joins, besides the running node.
 const MAX_CONTACTS: usize = 8;

@@ -48,7 +48,7 @@ impl TtlArgs {
         WriteQuery {
             ttl: self.ttl.map(Ttl),
             republish: self.republish.then_some(true),
-            min_replicas: self.replicas.min_replicas,
+            quorum: self.replicas.quorum,
         }
     }
 }

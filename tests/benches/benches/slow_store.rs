@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future;
 use kad_core::Key;
-use kad_node::{ModePolicy, Node, PutOptions, WireAddress as _};
+use kad_node::net::WireAddress as _;
+use kad_node::{ModePolicy, Node};
 use kad_store::{Backend, Commit, MemoryBackend, Pair, StoreError, Table};
 
 const GETS: usize = 40;
@@ -68,12 +69,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     pinger.joined().await?;
     let mut keys = Vec::new();
     for number in 0..GETS {
-        keys.push(
-            reader
-                .put(number.to_be_bytes(), PutOptions::default())
-                .await?
-                .key,
-        );
+        keys.push(reader.immutable().put(number.to_be_bytes()).await?.key);
     }
 
     println!("{PINGS} PINGs, ms     median     p90     p99    most");
@@ -102,7 +98,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// Reads all values concurrently, and returns how many were found.
 async fn get_all(reader: &Node, keys: &[Key]) -> u32 {
-    let found = future::join_all(keys.iter().map(|&key| reader.get(key))).await;
+    let found = future::join_all(keys.iter().map(|&key| reader.immutable().get(key))).await;
     found
         .iter()
         .map(|found| u32::from(matches!(found, Ok(Some(_)))))

@@ -13,7 +13,8 @@ use std::time::Duration;
 use kad_core::{Key, Keypair, Kind, UnixTime};
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::PutFileOptions;
-use kad_node::{AppNode, DenyList, PutOptions, testing};
+use kad_node::local_store::DenyList;
+use kad_node::{AppNode, testing};
 use kad_store::{
     Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
 };
@@ -79,8 +80,13 @@ async fn healthy(network: &Network) -> Vec<AppNode> {
 
 /// Puts a value and waits until a node holds it.
 async fn put(nodes: &[AppNode], last: &AppNode, value: &[u8]) -> Key {
-    let options = PutOptions::default().wait_for_all(true);
-    let key = nodes[0].put(value, options).await.unwrap().key;
+    let key = nodes[0]
+        .immutable()
+        .put(value)
+        .wait_for_all()
+        .await
+        .unwrap()
+        .key;
     until_held(&nodes[0], last, key).await;
     key
 }
@@ -96,14 +102,18 @@ async fn until_held(client: &AppNode, node: &AppNode, key: Key) {
 /// Polls until a node has discarded the given number of damaged records.
 async fn until_discarded(node: &AppNode, records: u64) {
     eventually("the node discards the record", async || {
-        node.stats().await.unwrap().storage.discarded >= records
+        node.diagnostics().stats().await.unwrap().storage.discarded >= records
     })
     .await;
 }
 
 /// Whether a node reports a replica of the key to another.
 async fn holds(client: &AppNode, node: &AppNode, key: Key) -> bool {
-    let holders = client.holders(key, Kind::Immutable).await.unwrap();
+    let holders = client
+        .diagnostics()
+        .holders(key, Kind::Immutable)
+        .await
+        .unwrap();
     holders
         .iter()
         .filter_map(|holder| holder.contact.as_ref())
@@ -140,7 +150,7 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
         "the record is not served"
     );
     until_discarded(&last, 1).await;
-    let storage = last.stats().await.unwrap().storage;
+    let storage = last.diagnostics().stats().await.unwrap().storage;
     assert_eq!((storage.records, storage.failures), (0, 0), "{storage:?}");
     last.shutdown().await.unwrap();
 
@@ -198,7 +208,15 @@ async fn the_scrub_finds_a_damaged_chunk_that_is_never_requested_and_repair_rest
 
     let last = node(&network, 4, open(), SHORT_INTERVAL).await;
     until_discarded(&last, 1).await;
-    assert!(last.stats().await.unwrap().storage.scrubbed_bytes > 20_000);
+    assert!(
+        last.diagnostics()
+            .stats()
+            .await
+            .unwrap()
+            .storage
+            .scrubbed_bytes
+            > 20_000
+    );
     until_held(&nodes[0], &last, key).await;
 }
 
@@ -241,14 +259,26 @@ fn republishing_repairing_checking_listing_and_removing_a_pin_touch_no_chunk() {
         };
         pin().await;
         assert!(touched.swap(0, Ordering::Relaxed) > 0);
-        let records = last.stats().await.unwrap().storage.records;
+        let records = last.diagnostics().stats().await.unwrap().storage.records;
         eventually("all records are republished", async || {
-            last.stats().await.unwrap().core.records_republished >= records
+            last.diagnostics()
+                .stats()
+                .await
+                .unwrap()
+                .core
+                .records_republished
+                >= records
         })
         .await;
         pin().await;
         last.pins().remove(file.key, None).await.unwrap();
-        let pinned = last.stats().await.unwrap().storage.leased_bytes;
+        let pinned = last
+            .diagnostics()
+            .stats()
+            .await
+            .unwrap()
+            .storage
+            .leased_bytes;
         assert_eq!((pinned, touched.load(Ordering::Relaxed)), (0, 0));
     });
 }
@@ -300,8 +330,7 @@ async fn a_node_stops_when_its_store_panics() {
     };
     let backend = Arc::default();
     let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
-    let options = PutOptions::default().min_replicas(1);
-    nodes[0].put(b"value", options).await.unwrap();
+    nodes[0].immutable().put(b"value").quorum(1).await.unwrap();
     tokio::time::timeout(TIMEOUT, last.stopped())
         .await
         .expect("the application learns that the node has stopped");
@@ -316,8 +345,12 @@ fn a_node_starts_without_reading_a_record() {
             .await
             .unwrap();
         for number in 0..20 {
-            let options = PutOptions::default().republish(true);
-            first.put(format!("value {number}"), options).await.unwrap();
+            first
+                .immutable()
+                .put(format!("value {number}"))
+                .republish()
+                .await
+                .unwrap();
         }
         first.shutdown().await.unwrap();
         let reads = Arc::new(AtomicUsize::new(0));
@@ -336,7 +369,10 @@ fn a_node_starts_without_reading_a_record() {
             .restart_with(&first, |builder| builder.store(observed))
             .await
             .unwrap();
-        assert_eq!(again.stats().await.unwrap().storage.records, 20);
+        assert_eq!(
+            again.diagnostics().stats().await.unwrap().storage.records,
+            20
+        );
         assert_eq!(reads.load(Ordering::Relaxed), 0);
     });
 }
@@ -356,7 +392,10 @@ async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
     };
     let backend = Arc::default();
     let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
-    last.set_deny_list(DenyList::default()).await.unwrap();
+    last.local_store()
+        .set_deny_list(DenyList::default())
+        .await
+        .unwrap();
     let key = put(&nodes, &last, b"value").await;
     assert!(holds(&nodes[0], &last, key).await);
     let options = PutFileOptions::default();
@@ -403,7 +442,7 @@ async fn a_ping_is_answered_while_forty_reads_wait_for_the_disk() {
         .map(|key| {
             tokio::spawn({
                 let last = last.clone();
-                async move { last.get(key).await }
+                async move { last.immutable().get(key).await }
             })
         })
         .collect();

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::immutable_key;
+use kad_node::diagnostics::HealthState;
 use kad_node::files::pins::{Pin, PinError, PinFilter, Version};
 use kad_node::files::{Name, PutFileOptions, StoredFile};
 use kad_node::members::{JoinFile, MemberName, MemberOptions};
 use kad_node::testing::Network;
-use kad_node::{AppNode, Apps, Content, HealthState, Key, Keypair, Node};
+use kad_node::{AppNode, Apps, Content, Key, Keypair, Node};
 use kad_store::{Backend as _, Change, Commit, Table};
 
 use super::pins::Counting;
@@ -112,11 +113,17 @@ impl Machine {
     }
 
     pub(super) async fn is_healthy(&self) -> bool {
-        self.node.health().await.unwrap().state() == HealthState::Healthy
+        self.node.diagnostics().health().await.unwrap().state() == HealthState::Healthy
     }
 
     pub(super) async fn used_bytes(&self) -> u64 {
-        self.node.stats().await.unwrap().storage.counted_bytes
+        self.node
+            .diagnostics()
+            .stats()
+            .await
+            .unwrap()
+            .storage
+            .counted_bytes
     }
 
     /// The key and the value of the row with the body of a chunk.
@@ -229,6 +236,5 @@ pub(super) fn content(seed: u8) -> Vec<u8> {
 
 /// The options of the HTTP API.
 fn options() -> PutFileOptions {
-    let put = kad_node::PutOptions::default().wait_for_all(true);
-    PutFileOptions::default().put(put)
+    PutFileOptions::default().wait_for_all(true)
 }

@@ -10,7 +10,7 @@ use kad_core::record::{Content, immutable_key};
 use kad_net::WireAddress;
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, PutFileError, PutFileOptions};
 use kad_node::{
-    Builder, Decision, Entry, ModePolicy, NetworkKind, PutOptions, RecordOrigin, Validator, testing,
+    Builder, Decision, Entry, ModePolicy, NetworkKind, RecordOrigin, Validator, testing,
 };
 
 use crate::support::apps::{SpawnApp as _, StartApp as _, with_apps};
@@ -49,7 +49,7 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
     }
     let bytes = noise(0, 4_000_000);
     let options = PutFileOptions::default()
-        .min_replicas(3)
+        .quorum(3)
         .parity(kad_node::files::Parity::None);
     let mut reported = 0;
     let began = std::time::Instant::now();
@@ -65,7 +65,7 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
         (4_000_000, 16, 1)
     );
     assert!(
-        stored.min_replicas >= 3 && stored.mean_replicas >= 3.0,
+        stored.fewest_replicas >= 3 && stored.mean_replicas >= 3.0,
         "{stored:?}"
     );
 
@@ -88,7 +88,11 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
     assert_eq!(fetched.bytes, 4_000_000);
     assert!(std::fs::read(&target).unwrap() == bytes);
 
-    let holders = nodes[3].holders(stored.key, Kind::Immutable).await.unwrap();
+    let holders = nodes[3]
+        .diagnostics()
+        .holders(stored.key, Kind::Immutable)
+        .await
+        .unwrap();
     let named: HashMap<_, _> = stored
         .root_holders
         .iter()
@@ -111,7 +115,7 @@ fn by_default_each_chunk_has_a_quarter_of_k_replicas_and_the_index_has_k() {
     testing::run(1, async |network| {
         let nodes = network.start_apps(12, builder(8, 2)).await.unwrap();
         let bytes = noise(0, 1_200_000);
-        let options = PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
+        let options = PutFileOptions::default().wait_for_all(true);
         // A node in server mode may hold a replica of what it stores, besides those of the others.
         let client = network
             .start_app(
@@ -129,7 +133,7 @@ fn by_default_each_chunk_has_a_quarter_of_k_replicas_and_the_index_has_k() {
         assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
         // A STORE may be on its way when a closer node is found, so a record may get more replicas
         // than its class has.
-        assert_eq!(stored.min_replicas, 2);
+        assert_eq!(stored.fewest_replicas, 2);
         assert!(stored.root_holders.len() >= 8, "{stored:?}");
         let index = 14 + 10 * 32;
         let chunks = 1_200_000 + 5 * 262_144;
@@ -142,7 +146,11 @@ fn by_default_each_chunk_has_a_quarter_of_k_replicas_and_the_index_has_k() {
 
         for chunk in bytes.chunks(262_144) {
             let key = immutable_key(Content::CHUNK, chunk);
-            let holders = nodes[5].holders(key, Kind::Immutable).await.unwrap();
+            let holders = nodes[5]
+                .diagnostics()
+                .holders(key, Kind::Immutable)
+                .await
+                .unwrap();
             assert!((2..8).contains(&holders.len()), "{holders:?}");
         }
         let mut copy = Vec::new();
@@ -163,7 +171,8 @@ fn small_values_can_be_read_as_files_and_unknown_keys_are_not_found() {
     testing::run(1, async |network| {
         let nodes = network.start_apps(3, builder(20, 5)).await.unwrap();
         let value = nodes[0]
-            .put(noise(0, 256 * 1024), PutOptions::default())
+            .immutable()
+            .put(noise(0, 256 * 1024))
             .await
             .unwrap();
         let mut sink = Vec::new();
@@ -192,7 +201,7 @@ fn small_values_can_be_read_as_files_and_unknown_keys_are_not_found() {
             .await;
         assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == unknown));
 
-        let demanding = PutFileOptions::default().min_replicas(4);
+        let demanding = PutFileOptions::default().quorum(4);
         let error = nodes[0]
             .files()
             .put(&b"four copies"[..], demanding, |_| ())
@@ -213,13 +222,13 @@ fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_ref
         let refusing = builder(20, 5).validator(Refuser(is_refusing.clone()));
         nodes.extend(network.start_apps(2, refusing).await.unwrap());
         for node in nodes.iter().rev() {
-            node.health().await.unwrap();
+            node.diagnostics().health().await.unwrap();
         }
         let bytes = noise(0, 2_200_000);
         let options = PutFileOptions::default()
             .encrypt(true)
             .parity(ErasureCode::new(8, 3).unwrap());
-        let options = options.put(PutOptions::default().wait_for_all(true));
+        let options = options.wait_for_all(true);
         let stored = nodes[0]
             .files()
             .put(&bytes[..], options, |_| ())
@@ -229,7 +238,7 @@ fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_ref
             (stored.bytes, stored.chunks, stored.parity),
             (2_200_000, 9, 6)
         );
-        assert_eq!((stored.indexes, stored.min_replicas), (1, 3));
+        assert_eq!((stored.indexes, stored.fewest_replicas), (1, 3));
 
         is_refusing.store(false, Ordering::Relaxed);
         let repaired = nodes[1].files().repair(stored.key, |_| ()).await.unwrap();
@@ -240,7 +249,7 @@ fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_ref
         // A repair does not wait for the last replica of a record.
         for node in &nodes[3..] {
             eventually("the replicas arrive", async || {
-                node.stats().await.unwrap().storage.bytes > stored.record_bytes
+                node.diagnostics().stats().await.unwrap().storage.bytes > stored.record_bytes
             })
             .await;
         }

@@ -147,7 +147,7 @@ impl History {
         self.end_faults(u64::MAX).await;
         self.network.sleep(HOUR).await;
         for machine in &self.machines {
-            let problems = machine.node.health().await.unwrap().problems;
+            let problems = machine.node.diagnostics().health().await.unwrap().problems;
             assert!(problems.is_empty(), "{}: {problems:?}", self.place(machine));
         }
         self.check().await;
@@ -497,6 +497,7 @@ impl History {
         let key = kad_core::record::immutable_key(Content::CHUNK, chunk);
         let holders = self.machines[OPERATOR]
             .node
+            .diagnostics()
             .holders(key, Kind::Immutable)
             .await;
         assert!(holders.unwrap().is_empty());

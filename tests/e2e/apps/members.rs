@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use kad_node::members::{MemberError, MemberOptions};
-use kad_node::{Apps, ConnectionError, Node, Protocol, PutOptions, testing};
+use kad_node::net::ConnectionError;
+use kad_node::{Apps, Node, Protocol, testing};
 use tokio::time::timeout;
 
 use crate::support::apps::StartApp as _;
@@ -80,13 +81,17 @@ fn members_refuse_strangers_and_a_revoked_member_on_another_transport() {
         network.sleep(MINUTE).await;
         assert!(stolen.members().is_revoked(id));
         for node in &nodes {
-            assert!(!node.unban(id).await.unwrap());
+            assert!(!node.peers().unban(id).await.unwrap());
             assert!(!has_contact(node, id).await);
             assert!(stolen.ping(node.local().clone()).await.is_err());
         }
-        assert!(stolen.put("loot", PutOptions::default()).await.is_err());
-        let options = PutOptions::default().wait_for_all(true);
-        let stored = nodes[1].put("value", options).await.unwrap();
+        assert!(stolen.immutable().put("loot").await.is_err());
+        let stored = nodes[1]
+            .immutable()
+            .put("value")
+            .wait_for_all()
+            .await
+            .unwrap();
         assert_eq!(replicas(&nodes, stored.key).await, 3);
     });
 }

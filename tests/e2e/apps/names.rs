@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::{Key, Keypair};
+use kad_node::AppNode;
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinState, Version};
 use kad_node::testing::{self};
-use kad_node::{AppNode, MutableOptions};
 use kad_store::MemoryBackend;
 
 use crate::support::apps::{StartApp as _, client, pins, read, server};
@@ -77,11 +77,12 @@ fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_replicas() {
             Err(PinError::OtherSecret(_))
         ));
         assert!(matches!(
-            put(options.secret(stored.secret).min_replicas(2)).await,
+            put(options.secret(stored.secret).quorum(2)).await,
             Err(PinError::Put(_))
         ));
         let record = node
-            .get_mutable(&node.keypair().public(), b"docs")
+            .signed()
+            .get(node.id(), b"docs")
             .await
             .unwrap()
             .unwrap();
@@ -93,9 +94,7 @@ fn a_name_has_no_secret_and_changes_only_after_the_file_has_its_replicas() {
 fn a_name_does_not_replace_another_signed_record() {
     testing::run(1, async |network| {
         let node = network.start_app(server()).await.unwrap();
-        node.put_mutable(node.keypair(), b"docs", "text", MutableOptions::default())
-            .await
-            .unwrap();
+        node.signed().put(b"docs", "text").await.unwrap();
         assert!(matches!(
             publish(&node, None, 1).await,
             Err(PinError::NotAName(_))
@@ -118,12 +117,9 @@ fn a_follower_skips_a_version_that_it_cannot_complete_and_outlasts_the_publisher
 
         let absent = format!("kad:{}", Key::default());
         publisher
-            .put_mutable(
-                publisher.keypair(),
-                b"docs",
-                absent,
-                MutableOptions::default().version(2),
-            )
+            .signed()
+            .put(b"docs", absent)
+            .version(2)
             .await
             .unwrap();
         let has_failed = async || {

@@ -19,7 +19,7 @@ async fn replicas_of(node: &AppNode, key: Key) -> FileReplicas {
 }
 
 async fn pin_problems(node: &AppNode) -> Vec<String> {
-    let problems = node.health().await.unwrap().problems;
+    let problems = node.diagnostics().health().await.unwrap().problems;
     let of_pins = problems.iter().filter_map(|problem| problem.downcast_ref());
     of_pins.map(PinProblem::to_string).collect()
 }
@@ -192,7 +192,7 @@ fn a_leaving_member_replaces_the_damaged_replicas_of_the_other_members() {
         let bytes = content(0);
         let key = a.put("photos", &bytes).await;
         assert!(a.damage(&bytes[..CHUNK]) && b.damage(&bytes[..CHUNK]));
-        c.node.leave(|_| ()).await.unwrap();
+        c.node.cluster().leave(|_| ()).await.unwrap();
         network.crash(&c.node).await;
         assert!(read(&a.node, key).await.unwrap() == bytes);
     });

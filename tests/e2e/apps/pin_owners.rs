@@ -183,7 +183,7 @@ fn a_removal_can_be_undone_for_a_week_from_its_arrival_and_then_frees_its_space(
         pass(&network, DEFAULT_UNDO_PERIOD - HOUR).await;
         assert!(read(&b.node, key).await.is_err());
         assert!(b.is_healthy().await);
-        let storage = b.node.stats().await.unwrap().storage;
+        let storage = b.node.diagnostics().stats().await.unwrap().storage;
         assert!(
             storage.expired_bytes > bytes.len() as u64
                 && storage.counted_bytes > storage.expired_bytes
@@ -305,7 +305,16 @@ fn a_file_that_is_removed_a_minute_after_its_upload_waits_for_deletion_and_is_no
         network.sleep(MINUTE).await;
         a.node.pins().remove(key, None).await.unwrap();
         network.sleep(MINUTE).await;
-        assert!(b.node.stats().await.unwrap().storage.expired_bytes > bytes.len() as u64);
+        assert!(
+            b.node
+                .diagnostics()
+                .stats()
+                .await
+                .unwrap()
+                .storage
+                .expired_bytes
+                > bytes.len() as u64
+        );
         b.node.pins().collect_garbage(false).await.unwrap();
         wait_until_healthy(&all).await;
         assert!(a.has_chunk(&bytes[..CHUNK]) && !b.has_chunk(&bytes[..CHUNK]));

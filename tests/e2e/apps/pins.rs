@@ -12,7 +12,7 @@ use kad_core::record::Content;
 use kad_node::files::pins::{PinError, PinFilter, PinKind, PinProblem, PinState};
 use kad_node::files::{DEFAULT_UNDO_PERIOD, GetFileError, PutFileOptions};
 use kad_node::testing::{self};
-use kad_node::{AppNode, Kind, MutableOptions, PutOptions};
+use kad_node::{AppNode, Kind};
 use kad_store::{Backend, Change, Commit, MemoryBackend, Pair, StoreError, Table};
 use tokio::io::AsyncWriteExt as _;
 
@@ -36,7 +36,12 @@ async fn put_pinned(node: &AppNode, label: &str, bytes: &[u8]) -> Key {
 }
 
 async fn pinned_bytes(node: &AppNode) -> u64 {
-    node.stats().await.unwrap().storage.leased_bytes
+    node.diagnostics()
+        .stats()
+        .await
+        .unwrap()
+        .storage
+        .leased_bytes
 }
 
 /// A backend that counts its work.
@@ -182,7 +187,7 @@ fn files_that_share_chunks_stay_readable_through_random_puts_removals_and_restar
         })
         .await;
         eventually("no chunk is left", async || {
-            node.stats().await.unwrap().storage.records == 0
+            node.diagnostics().stats().await.unwrap().storage.records == 0
         })
         .await;
     });
@@ -308,7 +313,7 @@ fn a_pin_that_cannot_be_completed_fails_or_in_the_background_degrades_the_health
             matches!(pins(&node).await[0].state, PinState::Failed(_))
         })
         .await;
-        let problems = node.health().await.unwrap().problems;
+        let problems = node.diagnostics().health().await.unwrap().problems;
         let [problem] = &problems[..] else {
             panic!("{problems:?}")
         };
@@ -348,7 +353,8 @@ fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_re
         for disk in &disks {
             disk.lose(&bytes[..CHUNK]);
             let holders = async || {
-                node.holders(chunk, kad_core::Kind::Immutable)
+                node.diagnostics()
+                    .holders(chunk, kad_core::Kind::Immutable)
                     .await
                     .unwrap()
                     .len()
@@ -365,22 +371,29 @@ fn a_pin_restores_chunks_that_its_own_disk_or_the_only_server_has_lost_and_is_re
 fn a_leased_value_is_a_pin_and_other_leased_records_are_not() {
     testing::run(1, async |network| {
         let node = network.start_app(server()).await.unwrap();
-        let mut options = MutableOptions::default();
         let owner = node.keypair();
-        options.put = PutOptions::default().republish(true);
-        let value = node.put("value", options.put).await.unwrap().key;
-        node.provide(owner, value, b"", options.put).await.unwrap();
+        let value = node.immutable().put("value").republish().await.unwrap().key;
+        node.providers()
+            .announce(value)
+            .owner(owner)
+            .republish()
+            .await
+            .unwrap();
         let record = node
-            .put_mutable(owner, b"kept", "", options)
+            .signed()
+            .put(b"kept", "")
+            .owner(owner)
+            .republish()
             .await
             .unwrap()
             .key;
-        node.put_mutable(owner, b"deleted", "", options)
+        node.signed()
+            .put(b"deleted", "")
+            .owner(owner)
+            .republish()
             .await
             .unwrap();
-        node.delete_mutable(owner, b"deleted", options)
-            .await
-            .unwrap();
+        node.signed().delete(b"deleted").owner(owner).await.unwrap();
 
         let listed = Vec::from_iter(pins(&node).await.into_iter().map(|pin| (pin.kind, pin.key)));
         assert_eq!(listed, [(PinKind::File, value)]);
@@ -395,7 +408,7 @@ fn a_leased_value_is_a_pin_and_other_leased_records_are_not() {
         // The announcement has the key of the value, and keeps its lease.
         assert_eq!(node.pins().remove(value, None).await.unwrap().pins, 1);
         for lease in leased {
-            assert!(node.end_lease(lease.slot()).await.unwrap());
+            assert!(node.local_store().end_lease(lease.slot()).await.unwrap());
         }
         assert!(matches!(
             node.pins().remove(record, None).await,
@@ -444,12 +457,16 @@ fn denying_a_file_removes_its_chunks_but_not_those_of_another_file() {
         let node = network.start_app(server()).await.unwrap();
         let bytes = noise(0, 90 * CHUNK);
         let other = put_expiring(&node, &bytes[..50 * CHUNK]).await;
-        let before = node.stats().await.unwrap().storage.records;
+        let before = node.diagnostics().stats().await.unwrap().storage.records;
         let denied = put_expiring(&node, &bytes).await;
-        node.set_deny_list(format!("key {denied}").parse().unwrap())
+        node.local_store()
+            .set_deny_list(format!("key {denied}").parse().unwrap())
             .await
             .unwrap();
-        assert_eq!(node.stats().await.unwrap().storage.records, before);
+        assert_eq!(
+            node.diagnostics().stats().await.unwrap().storage.records,
+            before
+        );
         assert!(read(&node, other).await.unwrap() == bytes[..50 * CHUNK]);
     });
 }

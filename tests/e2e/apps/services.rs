@@ -233,7 +233,14 @@ async fn a_service_is_announced_until_its_removal_and_its_port_is_not_probed() {
     let [home, laptop] = network(["home", "laptop"]).await;
     let (web, listener) = web().await;
     let name = web.name.clone();
-    let announced = async || laptop.providers(topic_key("web"), 10).await.unwrap().len();
+    let announced = async || {
+        laptop
+            .providers()
+            .get(topic_key("web"))
+            .await
+            .unwrap()
+            .len()
+    };
     home.services().add(web).await.unwrap();
     eventually("the service is announced", async || announced().await == 1).await;
     let mut connections = 0;
@@ -267,16 +274,16 @@ async fn a_second_process_with_a_key_is_refused_unless_the_first_has_died() {
     nodes[0].services().add(web).await.unwrap();
     let mut session = connect(&nodes[1], "web").await.unwrap();
     let copy = again().await;
-    soon(copy.refused_as_duplicate()).await;
+    soon(copy.diagnostics().refused_as_duplicate()).await;
     copy.shutdown().await.unwrap();
-    assert!(echoes(&mut session).await && !nodes[1].has_duplicate_key());
+    assert!(echoes(&mut session).await && !nodes[1].diagnostics().has_duplicate_key());
 
     assert!(Internals::of(&nodes[1]).blackhole());
     let restarted = again().await;
     restarted.joined().await.unwrap();
     assert!(
         echoes(&mut connect(&restarted, "web").await.unwrap()).await
-            && !restarted.has_duplicate_key()
+            && !restarted.diagnostics().has_duplicate_key()
     );
 }
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kad_core::record::immutable_key;
+use kad_node::diagnostics::{HealthProblem, HealthState};
 use kad_node::files::pins::{PinError, PinFilter, PinProblem, PinState};
 use kad_node::files::{ErasureCode, GetFileError, GetFileOptions, Name, PutFileOptions};
+use kad_node::local_store::DenyList;
 use kad_node::members::{AdoptionError, JoinFile};
+use kad_node::net::WireAddress as _;
 use kad_node::unstable::Internals;
-use kad_node::{
-    AppNode, Builder, Content, DenyList, HealthState, Key, Keypair, Kind, Problem, SpawnError,
-    WireAddress as _,
-};
+use kad_node::{AppNode, Builder, Content, Key, Keypair, Kind, SpawnError};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -62,7 +62,7 @@ impl Machines {
         }
         for node in &nodes {
             eventually("all members are contacts", async || {
-                node.contacts().await.unwrap().len() >= nodes.len() - 1
+                node.peers().contacts().await.unwrap().len() >= nodes.len() - 1
             })
             .await;
         }
@@ -85,7 +85,7 @@ fn content(seed: u8) -> Vec<u8> {
 }
 
 fn options() -> PutFileOptions {
-    PutFileOptions::default().min_replicas(1)
+    PutFileOptions::default().quorum(1)
 }
 
 async fn put(node: &AppNode, label: &str, bytes: &[u8]) -> Key {
@@ -133,13 +133,13 @@ async fn pinned(node: &AppNode) -> BTreeSet<Key> {
 }
 
 async fn records(node: &AppNode) -> u64 {
-    node.stats().await.unwrap().storage.records
+    node.diagnostics().stats().await.unwrap().storage.records
 }
 
 async fn wait_until_healthy(nodes: &[AppNode]) {
     for node in nodes {
         eventually("a member is healthy", async || {
-            node.health().await.unwrap().state() == HealthState::Healthy
+            node.diagnostics().health().await.unwrap().state() == HealthState::Healthy
         })
         .await;
     }
@@ -173,7 +173,11 @@ async fn pins_and_names_outlive_their_author_and_all_ttls_without_a_full_copy() 
         };
         let due = BTreeSet::from_iter(due.iter().copied());
         eventually("a chunk is at its holders and nowhere else", async || {
-            let holders = nodes[0].holders(key, Kind::Immutable).await.unwrap();
+            let holders = nodes[0]
+                .diagnostics()
+                .holders(key, Kind::Immutable)
+                .await
+                .unwrap();
             let holders = holders
                 .into_iter()
                 .map(|holder| holder.contact.map_or(author, |contact| contact.id));
@@ -294,7 +298,7 @@ async fn any_member_watches_a_name_that_its_owner_changes_removes_and_restores()
         .await
         .unwrap();
     assert_eq!(replicas[0].replicas, 2);
-    assert_eq!(a.storing_nodes().await.unwrap().len(), 1);
+    assert_eq!(a.cluster().storing_nodes().await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -336,7 +340,7 @@ async fn a_member_with_full_copies_reads_them_without_peers() {
     .await;
     assert_eq!(pinned(&a).await.len(), 5);
     eventually("the file with one replica is reported", async || {
-        let problems = laptop.health().await.unwrap().problems;
+        let problems = laptop.diagnostics().health().await.unwrap().problems;
         let [problem] = &problems[..] else {
             return false;
         };
@@ -374,22 +378,28 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
         .await
         .unwrap();
     eventually("b counts", async || {
-        a.storing_nodes().await.unwrap().len() == 1
+        a.cluster().storing_nodes().await.unwrap().len() == 1
     })
     .await;
     let file = put(&a, "large", &noise(0, 40 * CHUNK)).await;
     let gone = b.id();
     stop([b]).await;
-    a.forget(gone).await.unwrap();
+    a.cluster().forget(gone).await.unwrap();
 
-    let is_lost = |problem: &Problem| {
+    let is_lost = |problem: &HealthProblem| {
         matches!(
                     problem.downcast_ref(),
         Some(PinProblem::Unreadable(files)) if files.first[0].key == file
                 )
     };
     eventually("the loss is reported", async || {
-        a.health().await.unwrap().problems.iter().any(is_lost)
+        a.diagnostics()
+            .health()
+            .await
+            .unwrap()
+            .problems
+            .iter()
+            .any(is_lost)
     })
     .await;
     assert!(matches!(
@@ -410,10 +420,10 @@ async fn a_file_with_parity_is_incomplete_while_a_restored_chunk_cannot_be_store
         .unwrap()
         .key;
     // The root ends with the key of a parity chunk.
-    let root = a.get(file).await.unwrap().unwrap().bytes;
+    let root = a.immutable().get(file).await.unwrap().unwrap().bytes;
     let mut denied = DenyList::default();
     denied.deny_key(Key::from_bytes(*root.last_chunk().unwrap()));
-    a.set_deny_list(denied).await.unwrap();
+    a.local_store().set_deny_list(denied).await.unwrap();
     let added = a.pins().add(file, None, |_| ()).await;
     assert!(
         matches!(
@@ -423,7 +433,10 @@ async fn a_file_with_parity_is_incomplete_while_a_restored_chunk_cannot_be_store
         "{added:?}"
     );
 
-    a.set_deny_list(DenyList::default()).await.unwrap();
+    a.local_store()
+        .set_deny_list(DenyList::default())
+        .await
+        .unwrap();
     let pin = a.pins().add(file, None, |_| ()).await.unwrap();
     assert_eq!(pin.state, PinState::Pinned);
 }

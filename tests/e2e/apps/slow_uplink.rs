@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kad_net::access_link::AccessLink;
 use kad_node::files::PutFileOptions;
-use kad_node::{ModePolicy, Node, PutOptions, testing};
+use kad_node::{ModePolicy, Node, testing};
 
 use crate::support::apps::{StartApp as _, app, with_apps};
 
@@ -21,13 +21,13 @@ fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
             .await
             .map(app)
             .unwrap();
-        let before = client.stats().await.unwrap().core;
+        let before = client.diagnostics().stats().await.unwrap().core;
 
         // Sent once to nine holders: 4.8 seconds at 1 Mbit/s, and no STORE may take longer than
         // four once it has left.
         let file: Vec<u8> = (0..600_000u32).map(|n| (n ^ n >> 8) as u8).collect();
         let options = PutFileOptions::default()
-            .put(PutOptions::default().wait_for_all(true))
+            .wait_for_all(true)
             .parity(kad_node::files::Parity::None);
         let began = network.elapsed();
         let stored = client
@@ -35,13 +35,13 @@ fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
             .put(&file[..], options, |_| ())
             .await
             .unwrap();
-        assert_eq!(stored.min_replicas, HOLDERS);
+        assert_eq!(stored.fewest_replicas, HOLDERS);
         assert!(
             network.elapsed() - began > Duration::from_secs(4),
             "the link is not slow"
         );
 
-        let after = client.stats().await.unwrap().core;
+        let after = client.diagnostics().stats().await.unwrap().core;
         assert_eq!(after.contacts_removed, before.contacts_removed);
         assert_eq!(after.timeouts, before.timeouts);
     });

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::Key;
-use kad_node::{ModePolicy, Node, PutOptions};
+use kad_node::{ModePolicy, Node};
 
 use crate::command::process::{DEADLINE, Daemon};
 
@@ -44,11 +44,18 @@ async fn acknowledged_records_survive_kill_9() {
     // The keys that the killed node has acknowledged.
     let mut acknowledged_keys: Vec<(usize, Key)> = Vec::new();
     let node = client(&peers[0].address).await;
-    let options = PutOptions::default().ttl(Duration::from_secs(3600));
     let mut puts = stream::iter(0..VALUES)
         .map(|n| {
             let node = &node;
-            async move { (n, node.put(value(n), options).await) }
+            async move {
+                (
+                    n,
+                    node.immutable()
+                        .put(value(n))
+                        .ttl(Duration::from_secs(3600))
+                        .await,
+                )
+            }
         })
         .buffer_unordered(CONCURRENT);
     let mut killed = false;
@@ -87,7 +94,7 @@ async fn acknowledged_records_survive_kill_9() {
     let victim = Daemon::with_data(dir.path(), None);
     let node = client(&victim.address).await;
     for (n, key) in &acknowledged_keys {
-        let found = tokio::time::timeout(DEADLINE, node.get(*key))
+        let found = tokio::time::timeout(DEADLINE, node.immutable().get(*key))
             .await
             .unwrap()
             .unwrap();

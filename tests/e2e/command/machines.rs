@@ -313,7 +313,13 @@ impl Machines {
         self.with_client(async |node| {
             let mut fewest = usize::MAX;
             for key in keys {
-                fewest = fewest.min(node.holders(key, Kind::Immutable).await.unwrap().len());
+                fewest = fewest.min(
+                    node.diagnostics()
+                        .holders(key, Kind::Immutable)
+                        .await
+                        .unwrap()
+                        .len(),
+                );
             }
             fewest
         })
@@ -323,7 +329,8 @@ impl Machines {
     pub(crate) fn seconds_left(&self, key: Key) -> Option<u64> {
         self.with_client(async |node| {
             Some(
-                node.get(key)
+                node.immutable()
+                    .get(key)
                     .await
                     .unwrap()?
                     .expires

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::process::ExitStatus;
 
-use kad_node::api::types::Problem;
+use kad_node::api::Problem;
 use serde_json::Value;
 
 pub(crate) struct Outcome {

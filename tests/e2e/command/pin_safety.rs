@@ -225,7 +225,7 @@ fn a_stolen_member_can_remove_only_its_own_pins_and_one_command_restores_them() 
     server.put(b"of the server", &["--label", "notes"]);
     let key = text(&server.put(b"site", &["--name", "site"])["key"]);
     laptop.put(b"real", &["--name", "docs"]);
-    let before = kad_node::api::types::Timestamp(kad_node::UnixTime::system()).to_string();
+    let before = kad_node::api::Timestamp(kad_node::UnixTime::system()).to_string();
     thread::sleep(Duration::from_millis(1100));
 
     for target in ["notes", "site", "site@server", &key] {

@@ -9,7 +9,8 @@ use std::thread;
 use std::time::Duration;
 
 use kad_net::quic::Protocol;
-use kad_node::{ConnectError, Node, Peer};
+use kad_node::net::ConnectError;
+use kad_node::{Node, Peer};
 use nix::pty::openpty;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kad_core::UnixTime;
-use kad_node::api::types::Timestamp;
+use kad_node::api::Timestamp;
 pub(crate) use kad_test_support::noise;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

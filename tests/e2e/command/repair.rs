@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kad_core::{Key, Kind, NodeId};
-use kad_node::PutOptions;
 use nix::sys::signal::Signal;
 
 use crate::command::machines::{Machine, Machines};
@@ -48,8 +47,14 @@ impl Network {
         let node = self.machines.client().await;
         let mut keys = Vec::new();
         for n in 0..VALUES {
-            let options = PutOptions::default().wait_for_all(true);
-            keys.push(node.put(format!("value {n}"), options).await.unwrap().key);
+            keys.push(
+                node.immutable()
+                    .put(format!("value {n}"))
+                    .wait_for_all()
+                    .await
+                    .unwrap()
+                    .key,
+            );
         }
         node.shutdown().await.unwrap();
         keys
@@ -58,7 +63,12 @@ impl Network {
     async fn reads_back(&self, keys: &[Key]) {
         let node = self.machines.client().await;
         for (n, key) in keys.iter().enumerate() {
-            let found = node.get(*key).await.unwrap().expect("it is there");
+            let found = node
+                .immutable()
+                .get(*key)
+                .await
+                .unwrap()
+                .expect("it is there");
             assert_eq!(found.bytes, format!("value {n}"));
         }
         node.shutdown().await.unwrap();
@@ -78,7 +88,11 @@ impl Network {
         let node = self.machines.client().await;
         let mut lacking = 0;
         for &key in keys {
-            let holders = node.holders(key, Kind::Immutable).await.unwrap();
+            let holders = node
+                .diagnostics()
+                .holders(key, Kind::Immutable)
+                .await
+                .unwrap();
             let holders: BTreeSet<_> = holders
                 .iter()
                 .filter_map(|holder| holder.contact.as_ref())

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kad_core::Contact;
 use kad_net::WireAddress as _;
+use kad_node::Node;
 use kad_node::unstable::Internals;
-use kad_node::{Node, PutOptions};
 use kad_test_support::soon;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
@@ -86,9 +86,7 @@ async fn datagrams_after(silenced: bool, end: End) -> u64 {
     soon(killed.bootstrap(&[proxy.address.into()]))
         .await
         .unwrap();
-    soon(killed.put("something", PutOptions::default()))
-        .await
-        .unwrap();
+    soon(killed.immutable().put("something")).await.unwrap();
     soon(other.ping(there.clone())).await.unwrap();
     assert!(
         proxy.sent_by_now().await > 0,

@@ -6,7 +6,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use kad_node::{Key, Mdns, ModePolicy, Node, Peer};
+use kad_node::net::Mdns;
+use kad_node::{Key, ModePolicy, Node, Peer};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -204,7 +205,8 @@ async fn many_files_stored_through_a_running_node_reach_the_nodes_closest_to_the
         };
         let closest_to = keys.iter().filter(|key| rank(key) < 19).count() as u64;
         wanted += closest_to;
-        missing += closest_to.saturating_sub(node.stats().await.unwrap().storage.records);
+        missing +=
+            closest_to.saturating_sub(node.diagnostics().stats().await.unwrap().storage.records);
     }
     assert!(
         missing <= wanted / 10,

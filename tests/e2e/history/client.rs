@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kad_core::record::signed_key;
 use kad_core::{Key, Keypair};
-use kad_node::{MutableOptions, Node, NodeError, PutOptions, Stored};
+use kad_node::{Node, NodeError, Stored};
 
 use crate::history::check::{Action, History, Version, WriteResult};
 
@@ -40,7 +40,7 @@ impl Client {
     /// Reads the record. A read that fails is no part of the history.
     pub(crate) async fn read(&self) -> Result<Option<Version>, NodeError> {
         let began = self.history.now();
-        let found = self.node.get_mutable(&self.owner.public(), SALT).await?;
+        let found = self.node.signed().get(self.owner.node_id(), SALT).await?;
         let found = found.map(|found| Version::new(found.version, found.value.to_vec()));
         let action = Action::Read {
             found: found.clone(),
@@ -62,18 +62,15 @@ impl Client {
     /// Deletes the record, if there is no later version.
     pub(crate) async fn delete(&self, version: u64) -> WriteResult {
         let began = self.history.now();
-        let options = options(version, None);
-        let outcome = self.node.delete_mutable(&self.owner, SALT, options).await;
+        let deletion = self.node.signed().delete(SALT).owner(&self.owner);
+        let outcome = deletion.version(version).quorum(QUORUM).await;
         self.ended(began, Version::deletion(version), None, &outcome)
     }
 
     async fn put(&self, version: u64, value: &str, expected: Option<u64>) -> WriteResult {
         let began = self.history.now();
-        let options = options(version, expected);
-        let outcome = self
-            .node
-            .put_mutable(&self.owner, SALT, value, options)
-            .await;
+        let put = self.node.signed().put(SALT, value).owner(&self.owner);
+        let outcome = put.version(version).expected(expected).quorum(QUORUM).await;
         self.ended(began, Version::new(version, value), expected, &outcome)
     }
 
@@ -97,12 +94,4 @@ impl Client {
         self.history.ended(self.number, began, action);
         result
     }
-}
-
-fn options(version: u64, expected: Option<u64>) -> MutableOptions {
-    let mut options = MutableOptions::default();
-    options.put = PutOptions::default().min_replicas(QUORUM);
-    options.version = Some(version);
-    options.expected = expected;
-    options
 }

@@ -8,7 +8,7 @@ use futures::future::{join, join_all};
 use futures::stream::{BoxStream, StreamExt as _};
 use kad_core::{Keypair, Parameters};
 use kad_node::testing::{self, Network};
-use kad_node::{Change, KvOptions, MutableOptions, Node, NodeError, WatchOptions, signed_key};
+use kad_node::{Change, Node, NodeError};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -42,11 +42,11 @@ impl World {
         let began = self.history.now();
         let found = match self.subject {
             Subject::SignedRecord => {
-                let found = node.get_mutable(&self.owner.public(), NAME).await.unwrap();
+                let found = node.signed().get(self.owner.node_id(), NAME).await.unwrap();
                 found.map(|found| Version::new(found.version, found.value))
             }
             Subject::Pair => {
-                let found = node.kv().get(NAME).await.unwrap();
+                let found = node.get(NAME).await.unwrap();
                 found.map(|found| Version::new(found.version, found.value))
             }
         };
@@ -61,18 +61,17 @@ impl World {
     async fn write(&self, index: usize, value: Option<String>, ttl: Option<Duration>) {
         let (client, node) = &self.clients[index];
         let began = self.history.now();
-        let options = MutableOptions::default().ttl(ttl.unwrap_or(LONGEST));
         let stored = match (self.subject, &value) {
             (Subject::SignedRecord, Some(value)) => {
-                node.put_mutable(&self.owner, NAME, value, options).await
-            }
-            (Subject::SignedRecord, None) => node.delete_mutable(&self.owner, NAME, options).await,
-            (Subject::Pair, Some(value)) => {
-                node.kv()
-                    .put(NAME, value, KvOptions::default().ttl(ttl))
+                node.signed()
+                    .put(NAME, value)
+                    .owner(&self.owner)
+                    .ttl(ttl.unwrap_or(LONGEST))
                     .await
             }
-            (Subject::Pair, None) => node.kv().delete(NAME).await,
+            (Subject::SignedRecord, None) => node.signed().delete(NAME).owner(&self.owner).await,
+            (Subject::Pair, Some(value)) => node.put(NAME, value).ttl(ttl).await,
+            (Subject::Pair, None) => node.delete(NAME).await,
         };
         let stored = stored.unwrap();
         let version = stored.version;
@@ -108,16 +107,15 @@ impl World {
                 _ => None,
             }
         }
-        let options = WatchOptions::default();
         match self.subject {
             Subject::SignedRecord => {
-                let changes = node.watch(signed_key(self.owner.node_id(), NAME), options);
+                let changes = node.signed().watch(self.owner.node_id(), NAME);
                 changes
                     .map(|change| Ok(live(change?, |value| value.version)))
                     .boxed()
             }
             Subject::Pair => {
-                let changes = node.kv().watch(NAME, options).unwrap();
+                let changes = node.watch(NAME).unwrap();
                 changes
                     .map(|change| Ok(live(change?, |pair| pair.version)))
                     .boxed()

@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 
 use kad_core::Key;
+use kad_node::local_store::DiskSpace;
+use kad_node::net::Scope;
 use kad_node::testing::{self, Network};
-use kad_node::{Builder, DiskSpace, NetworkKind, Node, Scope};
+use kad_node::{Builder, NetworkKind, Node};
 
 use crate::support::socket;
 
@@ -38,6 +40,7 @@ fn a_public_peer_cannot_direct_a_node_at_a_private_address_unless_that_is_allowe
         .await;
         assert!(!finds_private(&careful).await);
         let ignored: Vec<_> = careful
+            .diagnostics()
             .ignored_addresses()
             .iter()
             .map(|it| (it.address, it.returned_by))
@@ -46,7 +49,7 @@ fn a_public_peer_cannot_direct_a_node_at_a_private_address_unless_that_is_allowe
 
         let trusting = start(&network, [10, 0, 0, 3], through_public().scope(Scope::Any)).await;
         assert!(finds_private(&trusting).await);
-        assert_eq!(trusting.ignored_addresses(), []);
+        assert_eq!(trusting.diagnostics().ignored_addresses(), []);
     });
 }
 
@@ -59,7 +62,7 @@ async fn the_default_space_depends_on_the_disk_and_the_kind_of_network() {
             .spawn()
             .await
             .unwrap();
-        let limit = node.stats().await.unwrap().storage.max_bytes;
+        let limit = node.diagnostics().stats().await.unwrap().storage.max_bytes;
         node.shutdown().await.unwrap();
         limit
     };

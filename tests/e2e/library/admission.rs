@@ -12,11 +12,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use kad_net::wire::admission::{Introduce, Introduction};
+use kad_node::net::{ConnectionError, Transport as _};
+use kad_node::peers::{Access, Applicant, MAX_METADATA, PeerRule};
 use kad_node::testing::{self, Network};
-use kad_node::{
-    Access, Applicant, Builder, Bytes, CallError, ConnectionError, Key, MAX_METADATA, ModePolicy,
-    Node, NodeId, PeerRule, Protocol, PutOptions, Transport as _,
-};
+use kad_node::{Builder, Bytes, CallError, Key, ModePolicy, Node, NodeId, Protocol};
 use tokio::time::{sleep, timeout};
 
 use self::stakes::{FULL_STAKE, Stakes};
@@ -64,8 +63,14 @@ fn a_peer_that_loses_its_stake_is_evicted_and_a_new_staker_is_admitted() {
         network.sleep(5 * MINUTE).await;
         let mut keys = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
-            let options = PutOptions::default().wait_for_all(true);
-            keys.push(node.put(number.to_string(), options).await.unwrap().key);
+            keys.push(
+                node.immutable()
+                    .put(number.to_string())
+                    .wait_for_all()
+                    .await
+                    .unwrap()
+                    .key,
+            );
         }
         network.sleep(5 * MINUTE).await;
 
@@ -91,11 +96,18 @@ fn a_peer_that_loses_its_stake_is_evicted_and_a_new_staker_is_admitted() {
             assert!(replicas >= 20, "{replicas}");
         }
         assert!(losers[0].ping(nodes[0].local().clone()).await.is_err());
-        let written = losers[1].put("by a client", PutOptions::default()).await;
-        assert!(nodes[0].get(written.unwrap().key).await.unwrap().is_some());
+        let written = losers[1].immutable().put("by a client").await;
+        assert!(
+            nodes[0]
+                .immutable()
+                .get(written.unwrap().key)
+                .await
+                .unwrap()
+                .is_some()
+        );
 
         let newcomer = staker(&network, &stakes, 40).await;
-        assert!(newcomer.get(keys[0]).await.unwrap().is_some());
+        assert!(newcomer.immutable().get(keys[0]).await.unwrap().is_some());
         network.sleep(MINUTE).await;
         let closest = nodes[7].closest(newcomer.id().to_key()).await.unwrap();
         assert_eq!(closest.contacts[0].id, newcomer.id());
@@ -124,7 +136,7 @@ fn a_network_without_a_rule_needs_no_extra_round_trip() {
             (
                 network.elapsed() - began,
                 introductions,
-                second.metadata_of(first.id()),
+                second.peers().metadata(first.id()),
             )
         })
     };
@@ -171,7 +183,7 @@ fn a_refused_peer_cannot_see_the_metadata_of_a_node_that_requires_a_proof() {
             .proof("password")
             .admit_peers(Club);
         let nodes = network.start_many(2, club).await.unwrap();
-        assert_eq!(nodes[0].metadata_of(nodes[1].id()).unwrap(), "secret");
+        assert_eq!(nodes[0].peers().metadata(nodes[1].id()).unwrap(), "secret");
 
         let is_leaked = Arc::new(AtomicBool::new(false));
         let address = SocketAddr::from(([203, 0, 113, 1], 4000));
@@ -259,8 +271,12 @@ fn admitted_peers_are_served_while_1000_peers_are_refused_or_make_the_rule_hang_
         for round in 0..20 {
             network.sleep(Duration::from_secs(1)).await;
             let began = network.elapsed();
-            let options = PutOptions::default().wait_for_all(true);
-            let stored = nodes[1].put(round.to_string(), options).await.unwrap();
+            let stored = nodes[1]
+                .immutable()
+                .put(round.to_string())
+                .wait_for_all()
+                .await
+                .unwrap();
             assert_eq!(stored.replicas.replicas, 3);
             assert!(network.elapsed() - began < Duration::from_secs(1));
         }
@@ -272,9 +288,9 @@ fn admitted_peers_are_served_while_1000_peers_are_refused_or_make_the_rule_hang_
 
         assert!(refusals.load(Relaxed) > 1000);
         assert!((100..=260).contains(&decisions.peak.load(Relaxed)));
-        assert_eq!(nodes[0].peers().await.unwrap().len(), 3);
+        assert_eq!(nodes[0].peers().list().await.unwrap().len(), 3);
         for number in 0..1000 {
-            assert_eq!(nodes[0].metadata_of(keypair(number).node_id()), None);
+            assert_eq!(nodes[0].peers().metadata(keypair(number).node_id()), None);
         }
     });
 }
@@ -298,10 +314,8 @@ fn a_rule_that_does_not_decide_changes_no_verdict() {
         let builder = Node::builder().admit_peers(rule);
         let nodes = network.start_many(3, builder).await.unwrap();
         is_hanging.store(true, Relaxed);
-        assert_eq!(nodes[0].recheck_peers().await.unwrap().undecided, 2);
-        let stored = nodes[0]
-            .put("value", PutOptions::default().wait_for_all(true))
-            .await;
+        assert_eq!(nodes[0].peers().recheck().await.unwrap().undecided, 2);
+        let stored = nodes[0].immutable().put("value").wait_for_all().await;
         assert_eq!(stored.unwrap().replicas.replicas, 3);
     });
 }
@@ -338,8 +352,8 @@ async fn the_verdict_covers_requests_calls_and_streams_over_quic() {
         has_contact(&server, full.id()).await && has_contact(&server, plain.id()).await
     })
     .await;
-    let stored = client.put("value", PutOptions::default()).await.unwrap();
-    assert!(full.get(stored.key).await.unwrap().is_some());
+    let stored = client.immutable().put("value").await.unwrap();
+    assert!(full.immutable().get(stored.key).await.unwrap().is_some());
     assert!(!has_contact(&server, client.id()).await);
     let closest = full.closest(client.id().to_key()).await.unwrap();
     assert!(
@@ -358,6 +372,7 @@ async fn the_verdict_covers_requests_calls_and_streams_over_quic() {
         let stranger = builder.bootstrap(nowhere).spawn().await.unwrap();
         assert!(
             stranger
+                .diagnostics()
                 .ask_closest(contact.clone(), Key::default())
                 .await
                 .is_err()
@@ -384,7 +399,7 @@ async fn a_recheck_closes_the_connections_of_a_refused_peer() {
     let accepted = listener.accept().await.unwrap();
 
     stakes.set(peer.id(), 0);
-    assert_eq!(server.recheck_peers().await.unwrap().changed, 1);
+    assert_eq!(server.peers().recheck().await.unwrap().changed, 1);
     for end in [accepted, connection] {
         assert_eq!(
             timeout(MINUTE, end.closed()).await,
@@ -430,7 +445,7 @@ fn a_peer_that_keeps_changing_its_role_causes_at_most_one_repair_a_minute() {
             .unwrap();
         let victim = &nodes[0];
         let address = ([203, 0, 113, 1], 4000).into();
-        let repairs = async || victim.stats().await.unwrap().core.repairs;
+        let repairs = async || victim.diagnostics().stats().await.unwrap().core.repairs;
         network.sleep(MINUTE).await;
         let before = repairs().await;
         for role in ["full", "client"].repeat(60) {
@@ -456,8 +471,12 @@ fn slow_admission_rules_do_not_reduce_the_replicas_of_a_new_writer() {
         network.sleep(2 * MINUTE).await;
         let client = builder.mode(ModePolicy::Client);
         let client = network.start(client).await.unwrap();
-        let options = PutOptions::default().wait_for_all(true);
-        let stored = client.put("value", options).await.unwrap();
+        let stored = client
+            .immutable()
+            .put("value")
+            .wait_for_all()
+            .await
+            .unwrap();
         assert!(replicas(&nodes, stored.key).await >= 20);
     });
 }

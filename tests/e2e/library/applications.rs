@@ -14,16 +14,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kad_node::testing::{self, Network};
-use kad_node::{
-    Builder, Checked, ModePolicy, Node, PutOptions, RecordType, RecordTypeId, UnixTime,
-};
+use kad_node::{Builder, Checked, ModePolicy, Node, RecordType, RecordTypeId, UnixTime};
 
 use self::authorities::{Authority, AuthorityRecord, Chain};
 use self::cells::Cell;
 use crate::support::{HOUR, MINUTE, eventually_within, with_k};
 
 async fn held(node: &Node) -> usize {
-    node.local_records(None).count().await
+    node.local_store().records(None).count().await
 }
 
 #[test]
@@ -79,10 +77,7 @@ fn authorities_are_found_while_they_are_in_the_set_and_forged_records_are_stored
         let forger = network.start(forger).await.unwrap();
         for key in [alice.public_key(), mallory.public_key()] {
             let value = mallory.sign(forger.id(), forger.now());
-            let put = forger
-                .records::<Forgery>()
-                .put(key, value, PutOptions::default())
-                .await;
+            let put = forger.records::<Forgery>().put(key, value).await;
             assert!(put.is_err(), "{put:?}");
         }
         for node in &nodes {
@@ -121,8 +116,11 @@ fn authorities_are_found_while_they_are_in_the_set_and_forged_records_are_stored
             assert_eq!(find(node, &bob).await, None);
             assert_eq!(find(node, &alice).await, Some(nodes[8].id()));
         }
-        assert_eq!(nodes[0].revalidate().await.unwrap().deleted, 1);
-        assert_eq!(nodes[9].revalidate().await.unwrap().leased, 1);
+        assert_eq!(
+            nodes[0].local_store().revalidate().await.unwrap().deleted,
+            1
+        );
+        assert_eq!(nodes[9].local_store().revalidate().await.unwrap().leased, 1);
     });
 }
 
@@ -141,7 +139,7 @@ async fn idle_traffic(network: &Network, nodes: &[Node]) -> [u64; 2] {
         }
         let mut total = [0; 2];
         for node in nodes {
-            let stats = node.stats().await.unwrap();
+            let stats = node.diagnostics().stats().await.unwrap();
             total[0] += stats.core.requests_sent;
             total[1] += stats.repair_bytes;
         }

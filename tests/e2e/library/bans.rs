@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kad_net::quic;
-use kad_node::{
-    BanTarget, CallError, ConnectError, ConnectionError, DenyList, KvOptions, ModePolicy, Node,
-    NodeError, Protocol, PutOptions, QueryError, Subnet, WatchOptions, WireAddress as _, testing,
-};
+use kad_node::local_store::DenyList;
+use kad_node::net::{ConnectError, ConnectionError, WireAddress as _};
+use kad_node::peers::{BanTarget, Subnet};
+use kad_node::{CallError, ModePolicy, Node, NodeError, Protocol, QueryError, testing};
 use tokio::time::timeout;
 
 use crate::support::{
@@ -21,8 +21,12 @@ fn repair_replaces_the_replicas_of_a_banned_peer_which_returns_when_the_ban_ends
         network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
         let mut nodes = network.start_many(12, with_k(4)).await.unwrap();
         network.sleep(5 * MINUTE).await;
-        let options = PutOptions::default().wait_for_all(true);
-        let stored = nodes[0].put("value", options).await.unwrap();
+        let stored = nodes[0]
+            .immutable()
+            .put("value")
+            .wait_for_all()
+            .await
+            .unwrap();
         let holder = nodes
             .iter()
             .position(|node| node.id() == stored.holders[0].id);
@@ -32,14 +36,19 @@ fn repair_replaces_the_replicas_of_a_banned_peer_which_returns_when_the_ban_ends
         for (number, node) in nodes.iter().enumerate() {
             let subnet = Subnet::new(socket(&banned).ip(), 24).unwrap();
             let targets: [BanTarget; 2] = [banned.id().into(), subnet.into()];
-            let ban = node.ban(targets[number % 2], HOUR).await.unwrap();
-            assert_eq!(node.bans(), [ban]);
+            let ban = node.peers().ban(targets[number % 2], HOUR).await.unwrap();
+            assert_eq!(node.peers().bans(), [ban]);
             assert!(!has_contact(node, banned.id()).await);
             assert!(banned.ping(node.local().clone()).await.is_err());
         }
         network.sleep(MINUTE).await;
         assert!(replicas(&nodes, stored.key).await >= 4);
-        let next = nodes[0].put("next", options).await.unwrap();
+        let next = nodes[0]
+            .immutable()
+            .put("next")
+            .wait_for_all()
+            .await
+            .unwrap();
         assert!(replicas(&nodes, next.key).await >= 4);
 
         eventually_within(3 * HOUR, "the peer returns", async || {
@@ -47,7 +56,7 @@ fn repair_replaces_the_replicas_of_a_banned_peer_which_returns_when_the_ban_ends
             closest.contacts[0].id == banned.id()
         })
         .await;
-        assert_eq!(nodes[0].bans(), []);
+        assert_eq!(nodes[0].peers().bans(), []);
     });
 }
 
@@ -55,11 +64,11 @@ fn repair_replaces_the_replicas_of_a_banned_peer_which_returns_when_the_ban_ends
 fn a_ban_outlasts_a_crash_until_it_is_lifted() {
     testing::run(2, async |network| {
         let nodes = network.start_many(3, Node::builder()).await.unwrap();
-        let ban = nodes[1].ban(nodes[2].id(), HOUR).await.unwrap();
+        let ban = nodes[1].peers().ban(nodes[2].id(), HOUR).await.unwrap();
         network.sleep(MINUTE).await;
         network.crash(&nodes[1]).await;
         let node = network.restart(&nodes[1]).await.unwrap();
-        assert_eq!(node.bans(), [ban]);
+        assert_eq!(node.peers().bans(), [ban]);
         let pinged = nodes[2].ping(node.local().clone()).await;
         assert!(
             matches!(pinged, Err(NodeError::Query(QueryError::NotAdmitted))),
@@ -70,8 +79,8 @@ fn a_ban_outlasts_a_crash_until_it_is_lifted() {
         let called = node.call(nodes[2].id(), &chat, "").await;
         assert!(matches!(called, Err(CallError::Excluded)), "{called:?}");
 
-        assert!(node.unban(nodes[2].id()).await.unwrap());
-        assert!(!node.unban(nodes[2].id()).await.unwrap());
+        assert!(node.peers().unban(nodes[2].id()).await.unwrap());
+        assert!(!node.peers().unban(nodes[2].id()).await.unwrap());
         nodes[2].ping(node.local().clone()).await.unwrap();
     });
 }
@@ -83,16 +92,27 @@ fn a_node_on_the_deny_list_of_all_others_gets_no_replicas() {
         let denied = [nodes.pop().unwrap()];
         let list: DenyList = format!("node {}", denied[0].id()).parse().unwrap();
         for node in &nodes {
-            node.set_deny_list(list.clone()).await.unwrap();
-            assert!(!node.unban(denied[0].id()).await.unwrap());
+            node.local_store()
+                .set_deny_list(list.clone())
+                .await
+                .unwrap();
+            assert!(!node.peers().unban(denied[0].id()).await.unwrap());
         }
-        let options = PutOptions::default().wait_for_all(true);
-        let stored = nodes[0].put("value", options).await.unwrap();
+        let stored = nodes[0]
+            .immutable()
+            .put("value")
+            .wait_for_all()
+            .await
+            .unwrap();
         network.sleep(3 * HOUR).await;
         assert_eq!(replicas(&nodes, stored.key).await, 4);
         assert_eq!(replicas(&denied, stored.key).await, 0);
 
-        nodes[0].set_deny_list(DenyList::default()).await.unwrap();
+        nodes[0]
+            .local_store()
+            .set_deny_list(DenyList::default())
+            .await
+            .unwrap();
         denied[0].ping(nodes[0].local().clone()).await.unwrap();
     });
 }
@@ -112,7 +132,7 @@ async fn a_ban_closes_connections_over_quic() {
         } else {
             IpAddr::from([127, 0, 0, 1]).into()
         };
-        server.ban(target, HOUR).await.unwrap();
+        server.peers().ban(target, HOUR).await.unwrap();
         for end in [accepted, connection] {
             assert_eq!(
                 timeout(MINUTE, end.closed()).await,
@@ -139,7 +159,7 @@ async fn a_ban_closes_connections_over_quic() {
         let called = server.call(peer.local(), &protocol, "").await;
         assert!(matches!(called, Err(CallError::Excluded)), "{called:?}");
 
-        server.unban(target).await.unwrap();
+        server.peers().unban(target).await.unwrap();
         // The peer keeps trying to join, and may not know yet that its last connection was refused.
         let mut pinged = peer.ping(server.local().clone()).await;
         if matches!(pinged, Err(NodeError::Query(QueryError::NotAdmitted))) {
@@ -155,7 +175,11 @@ async fn a_ban_closes_connections_over_quic() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_banned_node_that_joins_learns_that_it_is_not_admitted() {
     let server = on_loopback().spawn().await.unwrap();
-    server.ban(keypair(1).node_id(), HOUR).await.unwrap();
+    server
+        .peers()
+        .ban(keypair(1).node_id(), HOUR)
+        .await
+        .unwrap();
     let banned = on_loopback()
         .keypair(keypair(1))
         .bootstrap(server.local().address.sockets()[0]);
@@ -171,12 +195,8 @@ fn a_waiting_watch_of_a_banned_peer_gets_no_further_value() {
         let server = network.start(Node::builder()).await.unwrap();
         let client = Node::builder().mode(ModePolicy::Client);
         let client = network.start(client).await.unwrap();
-        server
-            .kv()
-            .put("key", "before", KvOptions::default())
-            .await
-            .unwrap();
-        let mut changes = client.kv().watch("key", WatchOptions::default()).unwrap();
+        server.put("key", "before").await.unwrap();
+        let mut changes = client.watch("key").unwrap();
         assert!(changes.next().await.is_some());
         assert!(
             timeout(Duration::from_secs(5), changes.next())
@@ -184,12 +204,8 @@ fn a_waiting_watch_of_a_banned_peer_gets_no_further_value() {
                 .is_err()
         );
 
-        server.ban(client.id(), HOUR).await.unwrap();
-        server
-            .kv()
-            .put("key", "after", KvOptions::default())
-            .await
-            .unwrap();
+        server.peers().ban(client.id(), HOUR).await.unwrap();
+        server.put("key", "after").await.unwrap();
         let next = timeout(MINUTE, changes.next()).await;
         assert!(!matches!(next, Ok(Some(Ok(_)))), "{next:?}");
     });

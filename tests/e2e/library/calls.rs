@@ -70,7 +70,7 @@ fn find_pieces_among(count: usize) {
                 .is_none()
         );
         for (node, _) in &farmers {
-            assert_eq!(node.local_records(None).count().await, 0);
+            assert_eq!(node.local_store().records(None).count().await, 0);
         }
     });
 }
@@ -308,7 +308,15 @@ async fn connecting_to_a_contact_that_has_just_answered_needs_no_lookup() {
         });
     }
     let caller = join(on_loopback().mode(ModePolicy::Client), &first).await;
-    let sent = async || caller.stats().await.unwrap().core.requests_sent;
+    let sent = async || {
+        caller
+            .diagnostics()
+            .stats()
+            .await
+            .unwrap()
+            .core
+            .requests_sent
+    };
     // The node's own lookups, and a slow handshake on a busy machine, can disturb an attempt.
     eventually("five connections with at most a PING each", async || {
         let closest = caller.closest(Key::default()).await.unwrap().contacts;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use kad_net::quic;
-use kad_node::{ConnectError, Connection, ModePolicy, Node, Peer, Protocol};
+use kad_node::net::{ConnectError, Connection};
+use kad_node::{ModePolicy, Node, Peer, Protocol};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kad_core::QueryError;
-use kad_node::{CrawlOptions, NodeError, testing};
+use kad_node::crawl::CrawlOptions;
+use kad_node::{NodeError, testing};
 
 use crate::support::with_k;
 
@@ -22,7 +23,11 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
             node.joined().await.unwrap();
             nodes.push(node);
         }
-        let before = nodes[0].crawl(CrawlOptions::default()).await.unwrap();
+        let before = nodes[0]
+            .diagnostics()
+            .crawl(CrawlOptions::default())
+            .await
+            .unwrap();
         assert_eq!((before.size, before.discovered, before.dead), (40, 39, 0));
         assert!(before.is_complete());
         assert_eq!((before.subnets.private, before.latency.nodes()), (39, 39));
@@ -32,6 +37,7 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
             network.disconnect(node);
         }
         let after = nodes[0]
+            .diagnostics()
             .crawl(CrawlOptions::default().parallel(4))
             .await
             .unwrap();
@@ -57,7 +63,11 @@ fn a_crawl_reports_round_trip_times_without_handshakes() {
         network.set_latency(Duration::from_millis(20)..=Duration::from_millis(20));
         let nodes = network.start_many(12, with_k(K)).await.unwrap();
         let crawler = network.start(with_k(K)).await.unwrap();
-        let crawl = crawler.crawl(CrawlOptions::default()).await.unwrap();
+        let crawl = crawler
+            .diagnostics()
+            .crawl(CrawlOptions::default())
+            .await
+            .unwrap();
         assert_eq!(crawl.reachable, nodes.len());
         let fastest = crawl.latency.quantile(0.0).unwrap();
         // With a handshake it would be 80 at least.
@@ -72,12 +82,12 @@ fn a_dropped_or_stopped_crawl_cancels_its_requests() {
         network.set_latency(Duration::from_millis(5)..=Duration::from_millis(5));
         let nodes = network.start_many(20, with_k(K)).await.unwrap();
         let crawler = &nodes[7];
-        let settled = |crawl: &kad_node::CrawlReport| crawl.reachable + crawl.dead;
+        let settled = |crawl: &kad_node::crawl::CrawlReport| crawl.reachable + crawl.dead;
 
         // Stopped when the first has answered.
         let (answered, stop) = tokio::sync::oneshot::channel();
         let mut answered = Some(answered);
-        let stopped = crawler.crawl_until(
+        let stopped = crawler.diagnostics().crawl_until(
             CrawlOptions::default().parallel(1),
             async { stop.await.unwrap() },
             |_| {
@@ -93,7 +103,7 @@ fn a_dropped_or_stopped_crawl_cancels_its_requests() {
             "{stopped:?}"
         );
 
-        let dropped = crawler.crawl(CrawlOptions::default());
+        let dropped = crawler.diagnostics().crawl(CrawlOptions::default());
         assert!(
             tokio::time::timeout(Duration::from_millis(7), dropped)
                 .await
@@ -101,10 +111,15 @@ fn a_dropped_or_stopped_crawl_cancels_its_requests() {
         );
         // The driver handles the cancellations before this command. A refresh and the end of the
         // join may still run.
-        let stats = crawler.stats().await.unwrap();
+        let stats = crawler.diagnostics().stats().await.unwrap();
         assert!(stats.core.queries <= 2, "{stats:?}");
         assert_eq!(
-            crawler.crawl(CrawlOptions::default()).await.unwrap().size,
+            crawler
+                .diagnostics()
+                .crawl(CrawlOptions::default())
+                .await
+                .unwrap()
+                .size,
             20
         );
     });
@@ -114,7 +129,11 @@ fn a_dropped_or_stopped_crawl_cancels_its_requests() {
 fn a_crawl_without_contacts_fails() {
     testing::run(4, async |network| {
         let alone = network.start(with_k(K)).await.unwrap();
-        let error = alone.crawl(CrawlOptions::default()).await.unwrap_err();
+        let error = alone
+            .diagnostics()
+            .crawl(CrawlOptions::default())
+            .await
+            .unwrap_err();
         assert!(
             matches!(error, NodeError::Query(QueryError::NoContacts)),
             "{error}"

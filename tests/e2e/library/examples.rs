@@ -9,7 +9,7 @@ mod unix_datagrams;
 
 use kad_core::Key;
 use kad_net::WireAddress as _;
-use kad_node::{Node, PutOptions};
+use kad_node::Node;
 use kad_store::{Limits, Scan, Store};
 
 use self::sqlite::SqliteBackend;
@@ -57,9 +57,10 @@ async fn eight_nodes_on_sqlite_have_their_records_after_a_restart() {
     }
     let mut keys = Vec::new();
     for number in 0..40 {
-        let options = PutOptions::default().wait_for_all(true);
         let stored = nodes[number % NODES]
-            .put(format!("value {number}"), options)
+            .immutable()
+            .put(format!("value {number}"))
+            .wait_for_all()
             .await;
         keys.push(stored.unwrap().key);
     }
@@ -85,7 +86,11 @@ async fn eight_nodes_on_sqlite_have_their_records_after_a_restart() {
         "the identity is in the data directory"
     );
     for (number, key) in keys.into_iter().enumerate() {
-        let found = nodes[(number + 3) % NODES].get(key).await.unwrap();
+        let found = nodes[(number + 3) % NODES]
+            .immutable()
+            .get(key)
+            .await
+            .unwrap();
         assert_eq!(found.unwrap().bytes, format!("value {number}"));
     }
     for node in nodes {

@@ -9,10 +9,9 @@ use std::time::Duration;
 use kad_net::Transport as _;
 use kad_net::memory::MemoryError;
 use kad_node::files::pins::PinFilter;
-use kad_node::{
-    Builder, JoinError, Keypair, Node, NodeError, NodeFailure, PeerErrorKind, PutOptions,
-    SpawnError, StoreError, testing,
-};
+use kad_node::local_store::StoreError;
+use kad_node::peers::PeerErrorKind;
+use kad_node::{Builder, JoinError, Keypair, Node, NodeError, NodeFailure, SpawnError, testing};
 use kad_test_support::observed::{Call, Observed};
 
 use crate::support::apps::{app, with_apps};
@@ -46,9 +45,7 @@ async fn a_panic_of_the_writer_stops_the_node_with_its_message() {
     let node = builder.listen(loopback).spawn().await.unwrap();
     assert!(node.failure().is_none());
     is_faulty.store(true, Ordering::SeqCst);
-    node.put("value", PutOptions::default().republish(true))
-        .await
-        .unwrap_err();
+    node.immutable().put("value").republish().await.unwrap_err();
     node.stopped().await;
     let failure = node.failure().unwrap().to_string();
     assert_eq!(failure, "the task 'store' has panicked: out of ink");
@@ -131,17 +128,14 @@ fn a_panic_in_a_read_fails_only_that_request() {
             _ => panic!("unreadable"),
         });
         let node = network.start(builder).await.unwrap();
-        let stored = node
-            .put("value", PutOptions::default().republish(true))
-            .await
-            .unwrap();
+        let stored = node.immutable().put("value").republish().await.unwrap();
         network.sleep(Duration::from_secs(60)).await;
         is_faulty.store(true, Ordering::SeqCst);
-        node.get(stored.key).await.unwrap_err();
+        node.immutable().get(stored.key).await.unwrap_err();
         let listed = app(node.clone()).pins().list(PinFilter::All, None, 1).await;
         assert!(matches!(listed, Err(NodeError::Panicked(message)) if message == "unreadable"));
         is_faulty.store(false, Ordering::SeqCst);
-        assert!(node.get(stored.key).await.unwrap().is_some());
+        assert!(node.immutable().get(stored.key).await.unwrap().is_some());
     });
 }
 

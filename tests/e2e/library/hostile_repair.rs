@@ -11,8 +11,8 @@ use kad_core::replication::summary::{Difference, Segment};
 use kad_net::memory::MemoryTransport;
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};
+use kad_node::Node;
 use kad_node::testing::{self, Network};
-use kad_node::{Node, PutOptions};
 
 use crate::support::{HOUR, MINUTE, contact, keypair, noise, replicas};
 
@@ -127,8 +127,12 @@ fn junk_that_a_node_replicates_does_not_use_up_the_space_for_its_own_writes() {
         );
 
         for seed in 100..104 {
-            let options = PutOptions::default().wait_for_all(true);
-            let stored = nodes[0].put(noise(seed, 250_000), options).await.unwrap();
+            let stored = nodes[0]
+                .immutable()
+                .put(noise(seed, 250_000))
+                .wait_for_all()
+                .await
+                .unwrap();
             assert_eq!(stored.replicas.replicas, 5);
         }
     });
@@ -146,7 +150,7 @@ fn peers_that_send_one_record_and_fail_cause_ever_longer_pauses_of_repair() {
             tokio::spawn(attacker.tease(number, fetches.clone()));
         }
         network.sleep(2 * HOUR).await;
-        let repairs = nodes[0].stats().await.unwrap().core.repairs;
+        let repairs = nodes[0].diagnostics().stats().await.unwrap().core.repairs;
         assert!(fetches.load(Relaxed) > 0, "the attack has no effect");
         assert!((5..=130).contains(&repairs), "{repairs}");
     });

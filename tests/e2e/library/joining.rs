@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kad_core::{Key, NodeId};
+use kad_node::diagnostics::JoinState;
 use kad_node::testing::{self, Network};
-use kad_node::{Builder, JoinState, ModePolicy, Node, PutOptions};
+use kad_node::{Builder, ModePolicy, Node};
 use tokio::time::timeout;
 
 use crate::support::{HOUR, MINUTE, eventually_within, socket};
@@ -33,7 +34,7 @@ async fn servers(network: &Network, count: usize) -> Vec<Node> {
 }
 
 async fn knows(node: &Node, id: NodeId) -> bool {
-    let contacts = node.contacts().await.unwrap();
+    let contacts = node.peers().contacts().await.unwrap();
     contacts.iter().any(|(_, contact)| contact.id == id)
 }
 
@@ -107,15 +108,12 @@ fn two_partitions_merge_after_their_bootstrap_node_restarted_without_contacts() 
 fn queries_right_after_the_start_wait_for_the_first_contact() {
     testing::run(1, async |network| {
         let nodes = servers(&network, 3).await;
-        let stored = nodes[0]
-            .put("a value", PutOptions::default())
-            .await
-            .unwrap();
+        let stored = nodes[0].immutable().put("a value").await.unwrap();
         let address = |host| SocketAddr::from(([8, 8, 8, host], 4000));
         let client = through(&nodes[0]).mode(ModePolicy::Client);
         let client = network.spawn_at(address(1), client).await.unwrap();
-        assert_eq!(client.join_state(), JoinState::Joining);
-        let found = client.get(stored.key).await.unwrap();
+        assert_eq!(client.diagnostics().join_state(), JoinState::Joining);
+        let found = client.immutable().get(stored.key).await.unwrap();
         let found = found.expect("it was stored");
         assert_eq!(found.bytes[..], *b"a value");
         // Without peers, they fail once that is detected.
@@ -141,7 +139,7 @@ fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_
         // Within a refresh interval, the original sends a request to each of its contacts.
         network.sleep(HOUR).await;
         for node in others {
-            let contacts = node.contacts().await.unwrap();
+            let contacts = node.peers().contacts().await.unwrap();
             let known = contacts
                 .iter()
                 .find(|(_, contact)| contact.id == original.id());
@@ -155,7 +153,7 @@ fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_
         let moved = join(&network, same_key).await;
         network.sleep(Duration::from_secs(10)).await;
         for node in others {
-            let contacts = node.contacts().await.unwrap();
+            let contacts = node.peers().contacts().await.unwrap();
             let known = contacts
                 .iter()
                 .find(|(_, contact)| contact.id == moved.id());

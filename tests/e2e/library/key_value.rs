@@ -7,8 +7,8 @@ use kad_core::record::{MAX_CLOCK_SKEW, MAX_KEY, MAX_SIGNED_VALUE};
 use kad_core::{KeyValueVersion, Parameters};
 use kad_node::testing::{self, Network};
 use kad_node::{
-    Builder, Bytes, Change, Kind, KvOptions, ModePolicy, NetworkKind, Node, NodeError, Pair,
-    PutOptions, Record, RecordError, Watch, WatchOptions,
+    Builder, Bytes, Change, Kind, ModePolicy, NetworkKind, Node, NodeError, Pair, Record,
+    RecordError, Watch,
 };
 use tokio::time::timeout;
 
@@ -31,15 +31,14 @@ async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {
 }
 
 async fn put(node: &Node, key: &str, value: &str, ttl: Option<Duration>) -> u64 {
-    let options = KvOptions::default().ttl(ttl);
-    node.kv().put(key, value, options).await.unwrap().version
+    node.put(key, value).ttl(ttl).await.unwrap().version
 }
 
 async fn get(node: &Node, key: &str) -> Option<Bytes> {
-    node.kv().get(key).await.unwrap().map(|pair| pair.value)
+    node.get(key).await.unwrap().map(|pair| pair.value)
 }
 
-async fn next(watch: &mut Watch<Pair>) -> Change<Pair> {
+async fn next(watch: &mut Watch<Change<Pair>>) -> Change<Pair> {
     let change = timeout(2 * MINUTE, watch.next()).await;
     change.expect("a change").unwrap().unwrap()
 }
@@ -52,22 +51,18 @@ fn a_value_is_read_with_its_writer_in_networks_of_any_size() {
             let writer = &nodes[size - 1];
             let key = [0xff; MAX_KEY];
             let value = vec![7; MAX_SIGNED_VALUE];
-            assert_eq!(nodes[0].kv().get(key).await.unwrap(), None);
+            assert_eq!(nodes[0].get(key).await.unwrap(), None);
 
-            let first = writer
-                .kv()
-                .put(key, &value, KvOptions::default())
-                .await
-                .unwrap();
-            let pair = nodes[0].kv().get(key).await.unwrap().unwrap();
+            let first = writer.put(key, &value).await.unwrap();
+            let pair = nodes[0].get(key).await.unwrap().unwrap();
             assert_eq!(pair.value, value);
             assert_eq!(pair.writer, writer.id());
             assert_eq!(pair.version, first.version);
             assert_eq!(first.previous, None);
 
-            let deleted = nodes[0].kv().delete(key).await.unwrap();
+            let deleted = nodes[0].delete(key).wait_for_all().await.unwrap();
             assert_eq!(deleted.previous, Some(first.version));
-            assert_eq!(writer.kv().get(key).await.unwrap(), None);
+            assert_eq!(writer.get(key).await.unwrap(), None);
         });
     }
 }
@@ -83,11 +78,7 @@ fn a_key_a_value_or_a_ttl_that_is_too_long_is_one_error_and_writes_nothing() {
             (1, MAX_SIGNED_VALUE + 1, None, RecordError::TooLarge),
             (1, 1, too_long, RecordError::BadTtl),
         ] {
-            let options = KvOptions::default().ttl(ttl);
-            let put = nodes[0]
-                .kv()
-                .put(vec![b'k'; key], vec![0; value], options)
-                .await;
+            let put = nodes[0].put(vec![b'k'; key], vec![0; value]).ttl(ttl).await;
             assert!(
                 matches!(put, Err(NodeError::Record(error)) if error == expected),
                 "{put:?}"
@@ -107,8 +98,8 @@ fn nodes_without_the_store_hold_no_pairs_and_do_not_hinder_the_others() {
         network.sleep(3 * HOUR).await;
         assert_eq!(get(&with[1], "city").await.unwrap(), "Paris");
         for node in &without {
-            assert_eq!(node.stats().await.unwrap().storage.records, 0);
-            let read = node.kv().get("city").await;
+            assert_eq!(node.diagnostics().stats().await.unwrap().storage.records, 0);
+            let read = node.get("city").await;
             assert!(
                 matches!(read, Err(NodeError::Record(RecordError::UnknownKind))),
                 "{read:?}"
@@ -123,10 +114,9 @@ fn twenty_writers_on_both_sides_of_a_partition_end_with_one_value_and_the_next_w
         testing::run(seed, async |network| {
             let nodes = start(&network, 20, with_k(8)).await;
             network.partition(&nodes[10..]);
-            let race = nodes.iter().map(|node| {
-                node.kv()
-                    .put("race", node.id().to_string(), KvOptions::default())
-            });
+            let race = nodes
+                .iter()
+                .map(|node| node.put("race", node.id().to_string()));
             let stored = join_all(race).await;
             assert!(stored.iter().any(Result::is_ok), "{stored:?}");
             network.sleep(MINUTE).await;
@@ -173,10 +163,7 @@ fn the_next_write_wins_after_a_writer_has_sent_the_greatest_versions() {
             };
             assert_eq!(sign(u64::MAX), Err(RecordError::FromTheFuture));
             let greatest = ((network.now() + MAX_CLOCK_SKEW).as_secs() + 1) * 1_000_000 - 1;
-            hostile
-                .store(sign(greatest).unwrap(), PutOptions::default())
-                .await
-                .unwrap();
+            hostile.put_record(sign(greatest).unwrap()).await.unwrap();
 
             assert!(put(&honest, "key", "honest", None).await > greatest);
             for node in &nodes {
@@ -198,7 +185,7 @@ fn a_value_is_republished_with_its_version_also_after_a_crash() {
         let writer = network.restart(&nodes[7]).await.unwrap();
         network.sleep(3 * LONGEST).await;
         assert_eq!(
-            nodes[0].kv().get("city").await.unwrap().unwrap().version,
+            nodes[0].get("city").await.unwrap().unwrap().version,
             version
         );
 
@@ -209,7 +196,7 @@ fn a_value_is_republished_with_its_version_also_after_a_crash() {
             (lease.kind, &lease.name[..]),
             (Kind::KeyValue, &b"city"[..])
         );
-        assert!(writer.end_lease(lease.slot()).await.unwrap());
+        assert!(writer.local_store().end_lease(lease.slot()).await.unwrap());
         network.sleep(LONGEST + MINUTE).await;
         assert_eq!(get(&nodes[0], "city").await, None);
     });
@@ -228,7 +215,7 @@ fn an_overwritten_or_deleted_value_is_not_republished_and_never_returns() {
             put(&first, "shortened", "new", Some(MINUTE)).await;
             network.crash(&first).await;
             put(&nodes[0], "overwritten", "new", Some(MINUTE)).await;
-            nodes[1].kv().delete("deleted").await.unwrap();
+            nodes[1].delete("deleted").wait_for_all().await.unwrap();
             network.sleep(HOUR).await;
 
             let first = network.restart(&first).await.unwrap();
@@ -239,7 +226,10 @@ fn an_overwritten_or_deleted_value_is_not_republished_and_never_returns() {
                 network.sleep(HOUR).await;
             }
             assert_eq!(leases(&first).await, []);
-            assert_eq!(first.stats().await.unwrap().storage.records, 0);
+            assert_eq!(
+                first.diagnostics().stats().await.unwrap().storage.records,
+                0
+            );
         });
     }
 }
@@ -248,10 +238,7 @@ fn an_overwritten_or_deleted_value_is_not_republished_and_never_returns() {
 fn a_watch_reports_values_deletions_and_expiries_with_growing_versions() {
     testing::run(7, async |network| {
         let nodes = start(&network, 10, short_lived()).await;
-        let mut watch = nodes[9]
-            .kv()
-            .watch("state", WatchOptions::default())
-            .unwrap();
+        let mut watch = nodes[9].watch("state").unwrap();
         let first = put(&nodes[0], "state", "busy", Some(MINUTE)).await;
         assert!(matches!(next(&mut watch).await, Change::Written(pair) if pair.value == "busy"));
         assert_eq!(next(&mut watch).await, Change::Expired { version: first });
@@ -267,7 +254,12 @@ fn a_watch_reports_values_deletions_and_expiries_with_growing_versions() {
             "a republication is not a change"
         );
 
-        let version = nodes[2].kv().delete("state").await.unwrap().version;
+        let version = nodes[2]
+            .delete("state")
+            .wait_for_all()
+            .await
+            .unwrap()
+            .version;
         assert_eq!(next(&mut watch).await, Change::Deleted { version });
     });
 }
@@ -280,7 +272,7 @@ fn a_failed_first_write_leaves_nothing_to_republish_and_a_failed_update_ends_no_
             .start(short_lived().mode(ModePolicy::Client))
             .await
             .unwrap();
-        let too_many = KvOptions::default().min_replicas(4);
+        let too_many = 4;
         for (writer, key) in [
             (&nodes[0], "updated"),
             (&nodes[0], "shortened"),
@@ -289,14 +281,15 @@ fn a_failed_first_write_leaves_nothing_to_republish_and_a_failed_update_ends_no_
         ] {
             put(writer, key, "old", None).await;
         }
-        for (key, options) in [
-            ("new", too_many),
-            ("updated", too_many),
-            ("shortened", too_many.ttl(MINUTE)),
+        for (key, ttl) in [
+            ("new", None),
+            ("updated", None),
+            ("shortened", Some(MINUTE)),
         ] {
             let error = nodes[0]
-                .kv()
-                .put(key, "unconfirmed", options)
+                .put(key, "unconfirmed")
+                .ttl(ttl)
+                .quorum(too_many)
                 .await
                 .unwrap_err();
             assert!(matches!(error, NodeError::Unconfirmed(_)), "{error:?}");
@@ -306,9 +299,8 @@ fn a_failed_first_write_leaves_nothing_to_republish_and_a_failed_update_ends_no_
             );
         }
         network.disconnect(&client);
-        let brief = KvOptions::default().ttl(MINUTE);
-        client.kv().put("unsent", "brief", brief).await.unwrap_err();
-        let error = client.kv().delete("deleted").await.unwrap_err();
+        client.put("unsent", "brief").ttl(MINUTE).await.unwrap_err();
+        let error = client.delete("deleted").await.unwrap_err();
         assert!(matches!(error, NodeError::Unconfirmed(_)), "{error:?}");
         network.reconnect(&client);
 
@@ -340,15 +332,15 @@ fn a_short_lived_value_is_republished_on_a_single_node_and_after_a_writer_whose_
                 network.set_clock_offset(ahead, 300);
                 put(ahead, "key", "ahead", Some(MINUTE)).await;
             }
-            let options = KvOptions::default().ttl(MINUTE).republish(true);
             nodes[0]
-                .kv()
-                .put("key", "republished", options)
+                .put("key", "republished")
+                .ttl(MINUTE)
+                .republish()
                 .await
                 .unwrap();
             for read in 0..20 {
                 network.sleep(Duration::from_secs(25)).await;
-                let pair = nodes[size - 1].kv().get("key").await.unwrap();
+                let pair = nodes[size - 1].get("key").await.unwrap();
                 let pair =
                     pair.unwrap_or_else(|| panic!("read {read} among {size} nodes found nothing"));
                 assert!(
@@ -386,7 +378,7 @@ fn a_watch_waits_only_at_nodes_that_have_the_store() {
             .await
             .unwrap();
         for key in ["a", "b", "c", "d", "e", "f"] {
-            let mut watch = watcher.kv().watch(key, WatchOptions::default()).unwrap();
+            let mut watch = watcher.watch(key).unwrap();
             assert!(timeout(10 * MINUTE, watch.next()).await.is_err());
             put(&with[0], key, "value", None).await;
             let change = timeout(Duration::from_secs(1), watch.next()).await;
@@ -404,16 +396,13 @@ fn a_writer_that_exceeds_its_rate_writes_nothing_and_hinders_no_other_writer() {
         let nodes = network.start_many(6, Node::builder()).await.unwrap();
         let mut last = 0;
         let error = loop {
-            match nodes[0].kv().put("hot", "fast", KvOptions::default()).await {
+            match nodes[0].put("hot", "fast").await {
                 Ok(stored) => last = stored.version,
                 Err(error) => break error,
             }
         };
         assert!(matches!(error, NodeError::RateLimited), "{error:?}");
-        assert_eq!(
-            nodes[1].kv().get("hot").await.unwrap().unwrap().version,
-            last
-        );
+        assert_eq!(nodes[1].get("hot").await.unwrap().unwrap().version, last);
         let began = network.elapsed();
         put(&nodes[2], "hot", "other", None).await;
         assert!(network.elapsed() - began < Duration::from_secs(1));
@@ -430,13 +419,18 @@ fn absent_nodes_count_against_a_write_only_in_a_cluster() {
             for node in &nodes[2..] {
                 network.crash(node).await;
             }
-            let put = nodes[0]
-                .kv()
-                .put("key", "two nodes", KvOptions::default())
-                .await;
+            let put = nodes[0].put("key", "two nodes").await;
             assert_eq!(put.is_ok(), succeeds, "{kind:?}: {put:?}");
             if succeeds {
-                let is_healthy = async || nodes[0].health().await.unwrap().problems.is_empty();
+                let is_healthy = async || {
+                    nodes[0]
+                        .diagnostics()
+                        .health()
+                        .await
+                        .unwrap()
+                        .problems
+                        .is_empty()
+                };
                 eventually_within(5 * MINUTE, "the node is healthy", is_healthy).await;
             }
         });

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use kad_core::{Key, Keypair, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_node::testing::{self, Network};
-use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, NodeError, PutOptions};
+use kad_node::{DEFAULT_NETWORK, Node, NodeError};
 use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Put, Store};
 
 use crate::support::{HOUR, eventually_within};
-
-const LEASE: fn() -> PutOptions = || PutOptions::default().republish(true);
 
 /// A node limited to the given number of its leased records, and another that accepts all records.
 async fn pair(network: &Network, own: u64) -> (Node, Node) {
@@ -24,28 +22,41 @@ fn a_put_fails_if_its_lease_exceeds_the_limit_even_though_others_stored_it() {
     testing::run(1, async |network| {
         let (node, other) = pair(&network, 1).await;
         let owner = node.keypair().clone();
-        let first = node.put("first", LEASE()).await.unwrap();
-        node.put("first", LEASE()).await.unwrap();
+        let first = node.immutable().put("first").republish().await.unwrap();
+        node.immutable().put("first").republish().await.unwrap();
         let full = |outcome: Result<Key, NodeError>| {
             let reason = outcome.as_ref().map_err(NodeError::reason);
             assert!(matches!(reason, Err(NodeError::StoreFull)), "{outcome:?}");
         };
-        full(node.put("second", LEASE()).await.map(|stored| stored.key));
-        let mut version = MutableOptions::default();
-        version.put = LEASE();
-        let written = node.put_mutable(&owner, b"a", "one", version).await;
-        full(written.map(|stored| stored.key));
-        let deleted = node
-            .delete_mutable(&owner, b"b", MutableOptions::default())
+        full(
+            node.immutable()
+                .put("second")
+                .republish()
+                .await
+                .map(|stored| stored.key),
+        );
+        let written = node
+            .signed()
+            .put(b"a", "one")
+            .owner(&owner)
+            .republish()
             .await;
+        full(written.map(|stored| stored.key));
+        let deleted = node.signed().delete(b"b").owner(&owner).await;
         full(deleted.map(|stored| stored.key));
-        let withdrawn = node.stop_providing(&owner, first.key).await;
+        let withdrawn = node.providers().withdraw(first.key).owner(&owner).await;
         full(withdrawn.map(|stored| stored.key));
         // The other nodes still store it, and a put without a local replica succeeds.
-        let second = node.put("second", PutOptions::default()).await.unwrap();
+        let second = node.immutable().put("second").await.unwrap();
         assert_eq!(second.holders.len(), 1);
         assert_eq!(
-            other.get(second.key).await.unwrap().unwrap().bytes,
+            other
+                .immutable()
+                .get(second.key)
+                .await
+                .unwrap()
+                .unwrap()
+                .bytes,
             "second"
         );
     });
@@ -58,22 +69,30 @@ fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
         let mut leased = 0;
         let mut full = 0;
         let values = (0..10).map(|number| format!("value {number}"));
-        let result = node.put_many(values, LEASE(), |one| match one.outcome {
-            Ok(_) => leased += 1,
-            Err(NodeError::StoreFull) => full += 1,
-            Err(error) => panic!("{error}"),
-        });
+        let result = node
+            .immutable()
+            .put_many(values)
+            .republish()
+            .on_outcome(|one| match one.outcome {
+                Ok(_) => leased += 1,
+                Err(NodeError::StoreFull) => full += 1,
+                Err(error) => panic!("{error}"),
+            });
         let report = result.await.unwrap();
         assert_eq!((leased, full, report.failed), (3, 7, 7));
         let keys = (0..5).map(|number| Key::from_limbs([number, 0, 0, 0]));
         let mut failed = 0;
         let owner = Keypair::from_secret(&[9; 32]);
-        let result = node.stop_providing_many(&owner, keys, |one| {
-            failed += u32::from(matches!(
-                one.outcome.unwrap_err().reason(),
-                NodeError::StoreFull
-            ));
-        });
+        let result = node
+            .providers()
+            .withdraw_many(keys)
+            .owner(&owner)
+            .on_outcome(|one| {
+                failed += u32::from(matches!(
+                    one.outcome.unwrap_err().reason(),
+                    NodeError::StoreFull
+                ));
+            });
         result.await.unwrap();
         assert_eq!(failed, 5, "withdrawals are leased too");
     });
@@ -111,18 +130,27 @@ fn leased_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
             .await
             .unwrap();
         eventually_within(2 * HOUR, "leased records are republished", async || {
-            other.stats().await.unwrap().storage.records >= 3
+            other.diagnostics().stats().await.unwrap().storage.records >= 3
         })
         .await;
         assert_eq!(
-            pinner.stats().await.unwrap().storage.leased_bytes,
+            pinner
+                .diagnostics()
+                .stats()
+                .await
+                .unwrap()
+                .storage
+                .leased_bytes,
             3 * MIN_COUNTED_BYTES
         );
         pinner.shutdown().await.unwrap();
         for value in values {
             let key =
                 kad_core::record::immutable_key(kad_core::record::Content::PLAIN, value.as_bytes());
-            assert_eq!(other.get(key).await.unwrap().unwrap().bytes, value);
+            assert_eq!(
+                other.immutable().get(key).await.unwrap().unwrap().bytes,
+                value
+            );
         }
     });
 }

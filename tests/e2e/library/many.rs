@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kad_core::{Key, Keypair};
-use kad_node::{Node, NodeError, PutOptions, testing};
+use kad_node::{Node, NodeError, testing};
 
 #[test]
 fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() {
@@ -15,17 +15,16 @@ fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() {
         let mut keys = BTreeMap::new();
         let mut refused = Vec::new();
         let report = nodes[1]
-            .put_many(
-                &values,
-                PutOptions::default().min_replicas(5),
-                |one| match one.outcome {
-                    Ok(stored) => {
-                        assert_eq!((stored.replicas(), stored.key), (5, one.key));
-                        assert!(keys.insert(one.position, one.key).is_none());
-                    }
-                    Err(error) => refused.push((one.position, error)),
-                },
-            )
+            .immutable()
+            .put_many(&values)
+            .quorum(5)
+            .on_outcome(|one| match one.outcome {
+                Ok(stored) => {
+                    assert_eq!((stored.replicas.replicas, stored.key), (5, one.key));
+                    assert!(keys.insert(one.position, one.key).is_none());
+                }
+                Err(error) => refused.push((one.position, error)),
+            })
             .await
             .unwrap();
         assert_eq!(
@@ -48,6 +47,7 @@ fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() {
         let wanted = order.iter().map(|(_, key)| *key).chain([missing]);
         let mut found = 0;
         let report = nodes[4]
+            .immutable()
             .get_many(wanted, |one| match one.outcome.unwrap() {
                 Some(value) => {
                     let (position, key) = order[usize::try_from(one.position).unwrap()];
@@ -71,12 +71,16 @@ fn many_announcements_are_made_and_withdrawn_and_too_few_replicas_are_reported_f
         let keys: Vec<Key> = (0..200_u64)
             .map(|n| Key::from_limbs([n << 56, 0, 0, n]))
             .collect();
-        let providers = async |key| nodes[2].providers(key, 10).await.unwrap();
+        let providers = async |key| nodes[2].providers().get(key).await.unwrap();
 
-        let options = PutOptions::default().min_replicas(3);
-        let provided =
-            nodes[0].provide_many(&provider, keys.iter().copied(), b"here", options, |one| {
-                assert_eq!(one.outcome.unwrap().replicas(), 3);
+        let provided = nodes[0]
+            .providers()
+            .announce_many(keys.iter().copied())
+            .owner(&provider)
+            .payload(b"here")
+            .quorum(3)
+            .on_outcome(|one| {
+                assert_eq!(one.outcome.unwrap().replicas.replicas, 3);
             });
         assert_eq!(provided.await.unwrap().failed, 0);
         let found = providers(keys[77]).await;
@@ -86,17 +90,23 @@ fn many_announcements_are_made_and_withdrawn_and_too_few_replicas_are_reported_f
             (provider.public(), &b"here"[..])
         );
 
-        let withdrawn = nodes[1].stop_providing_many(&provider, keys.iter().copied(), |one| {
-            assert!(one.outcome.is_ok());
-        });
+        let withdrawn = nodes[1]
+            .providers()
+            .withdraw_many(keys.iter().copied())
+            .owner(&provider)
+            .on_outcome(|one| {
+                assert!(one.outcome.is_ok());
+            });
         assert_eq!(withdrawn.await.unwrap().keys, 200);
         assert!(providers(keys[77]).await.is_empty());
 
         let mut failures = 0;
-        let options = PutOptions::default().min_replicas(4);
         let values = (0..10_u8).map(|n| [n; 3]);
         let report = nodes[0]
-            .put_many(values, options, |one| {
+            .immutable()
+            .put_many(values)
+            .quorum(4)
+            .on_outcome(|one| {
                 let error = one.outcome.unwrap_err();
                 assert!(
                     matches!(
@@ -117,23 +127,14 @@ fn many_announcements_are_made_and_withdrawn_and_too_few_replicas_are_reported_f
 fn a_bulk_put_stores_locally_without_contacts_and_fails_after_shutdown() {
     testing::run(1, async |network| {
         let isolated = network.start(Node::builder()).await.unwrap();
-        let report = isolated.put_many(["a", "b"], PutOptions::default(), |one| {
+        let report = isolated.immutable().put_many(["a", "b"]).on_outcome(|one| {
             assert!(one.outcome.unwrap().local);
         });
         assert_eq!(report.await.unwrap().failed, 0);
         let none: [&str; 0] = [];
-        assert_eq!(
-            isolated
-                .put_many(none, PutOptions::default(), |_| ())
-                .await
-                .unwrap()
-                .keys,
-            0
-        );
+        assert_eq!(isolated.immutable().put_many(none).await.unwrap().keys, 0);
         isolated.shutdown().await.unwrap();
-        let stopped = isolated
-            .put_many(["a"], PutOptions::default(), |_| ())
-            .await;
+        let stopped = isolated.immutable().put_many(["a"]).await;
         assert!(matches!(stopped, Err(NodeError::Stopped)), "{stopped:?}");
     });
 }

@@ -49,7 +49,7 @@ async fn a_client_is_found_with_its_relays_and_a_server_directly() {
     let second = node(ModePolicy::Auto, Some(&first)).await;
     let third = node(ModePolicy::Server, Some(&first)).await;
     // In a private network every node is assumed to be reachable.
-    assert_eq!(*second.mode().borrow(), Mode::Server);
+    assert_eq!(*second.diagnostics().mode().borrow(), Mode::Server);
     let found_server = wait_until_found(&third, &second, |found| found.contact.is_some()).await;
     assert_eq!(found_server.peer_record, None);
 

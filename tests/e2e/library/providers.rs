@@ -8,7 +8,7 @@ use kad_core::{Key, Keypair};
 use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
 use kad_node::testing::{self, Network};
-use kad_node::{Node, NodeError, PutOptions};
+use kad_node::{Node, NodeError};
 
 use crate::support::socket;
 
@@ -36,7 +36,6 @@ async fn nodes(network: &Network) -> Vec<Node> {
 fn an_announcement_has_an_address_only_if_the_providing_node_signed_it() {
     testing::run(1, async |network| {
         let nodes = nodes(&network).await;
-        let options = PutOptions::default().wait_for_all(true);
         // Long payloads leave no space for an address; those that look like one are not mistaken
         // for one.
         let announced: [(u8, &[u8], bool); 5] = [
@@ -49,11 +48,15 @@ fn an_announcement_has_an_address_only_if_the_providing_node_signed_it() {
         for (n, payload, _) in announced {
             let through = &nodes[usize::from(n.min(4)) - 1];
             through
-                .provide(&keypair(n), KEY, payload, options)
+                .providers()
+                .announce(KEY)
+                .owner(&keypair(n))
+                .payload(payload)
+                .wait_for_all()
                 .await
                 .unwrap();
         }
-        let mut found = nodes[0].providers(KEY, 10).await.unwrap().items;
+        let mut found = nodes[0].providers().get(KEY).await.unwrap().items;
         found.sort_by_key(|provider| {
             announced
                 .iter()
@@ -77,7 +80,6 @@ fn an_announcement_has_an_address_only_if_the_providing_node_signed_it() {
 fn many_announcements_are_made_and_withdrawn_like_single_ones() {
     testing::run(4, async |network| {
         let nodes = nodes(&network).await;
-        let options = PutOptions::default().wait_for_all(true);
         let keys: Vec<Key> = (1..9)
             .map(|number| Key::from_limbs([number << 60, 0, 0, 1]))
             .collect();
@@ -89,17 +91,26 @@ fn many_announcements_are_made_and_withdrawn_like_single_ones() {
         for (n, payload, has_address) in announced {
             let through = &nodes[1];
             let provider = keypair(n);
-            let result = through.provide_many(&provider, keys.clone(), payload, options, |one| {
-                assert!(one.outcome.is_ok(), "{one:?}");
-            });
+            let result = through
+                .providers()
+                .announce_many(keys.clone())
+                .owner(&provider)
+                .payload(payload)
+                .on_outcome(|one| {
+                    assert!(one.outcome.is_ok(), "{one:?}");
+                });
             assert_eq!(result.await.unwrap().keys, 8);
             // All keys of one call get the same announcement.
             through
-                .provide(&provider, KEY, payload, options)
+                .providers()
+                .announce(KEY)
+                .owner(&provider)
+                .payload(payload)
+                .wait_for_all()
                 .await
                 .unwrap();
             for key in keys.iter().copied().chain([KEY]) {
-                let found = nodes[0].providers(key, 10).await.unwrap();
+                let found = nodes[0].providers().get(key).await.unwrap();
                 let [found] = &found[..] else {
                     panic!("one provides {key}, not {}", found.len())
                 };
@@ -110,13 +121,22 @@ fn many_announcements_are_made_and_withdrawn_like_single_ones() {
                     "of {n}"
                 );
             }
-            let result = through.stop_providing_many(&provider, keys.clone(), |one| {
-                assert!(one.outcome.is_ok(), "{one:?}");
-            });
+            let result = through
+                .providers()
+                .withdraw_many(keys.clone())
+                .owner(&provider)
+                .on_outcome(|one| {
+                    assert!(one.outcome.is_ok(), "{one:?}");
+                });
             assert_eq!(result.await.unwrap().failed, 0);
-            through.stop_providing(&provider, KEY).await.unwrap();
+            through
+                .providers()
+                .withdraw(KEY)
+                .owner(&provider)
+                .await
+                .unwrap();
             for key in keys.iter().copied().chain([KEY]) {
-                assert_eq!(nodes[0].providers(key, 10).await.unwrap().items, []);
+                assert_eq!(nodes[0].providers().get(key).await.unwrap().items, []);
             }
         }
     });
@@ -127,34 +147,48 @@ fn a_provider_that_withdraws_and_returns_within_a_second_wins_also_from_another_
     testing::run(4, async |network| {
         let nodes = nodes(&network).await;
         let provider = keypair(70);
-        let options = PutOptions::default();
         let keys = [KEY, Key::from_limbs([u64::MAX; 4])];
         let payloads = async |key| -> Vec<_> {
-            let found = nodes[0].providers(key, 10).await.unwrap();
+            let found = nodes[0].providers().get(key).await.unwrap();
             found.into_iter().map(|provider| provider.payload).collect()
         };
         // Of two payloads of the same second, the greater one would win.
         for (through, payload) in [(1, "c"), (2, "b")] {
-            nodes[3].stop_providing(&provider, KEY).await.unwrap();
+            nodes[3]
+                .providers()
+                .withdraw(KEY)
+                .owner(&provider)
+                .await
+                .unwrap();
             assert!(payloads(KEY).await.is_empty());
             for payload in ["z", payload] {
                 nodes[through]
-                    .provide(&provider, KEY, payload.as_bytes(), options)
+                    .providers()
+                    .announce(KEY)
+                    .owner(&provider)
+                    .payload(payload.as_bytes())
                     .await
                     .unwrap();
                 assert_eq!(payloads(KEY).await, [payload]);
             }
         }
         let withdrawn = nodes[1]
-            .stop_providing_many(&provider, keys, drop)
+            .providers()
+            .withdraw_many(keys)
+            .owner(&provider)
             .await
             .unwrap();
         assert_eq!((withdrawn.keys, withdrawn.failed), (2, 0));
         assert!(payloads(KEY).await.is_empty());
         let mut outcomes = Vec::new();
-        let returned = nodes[2].provide_many(&provider, keys, b"a", options, |one| {
-            outcomes.push((one.position, one.key, one.outcome.is_ok()));
-        });
+        let returned = nodes[2]
+            .providers()
+            .announce_many(keys)
+            .owner(&provider)
+            .payload(b"a")
+            .on_outcome(|one| {
+                outcomes.push((one.position, one.key, one.outcome.is_ok()));
+            });
         returned.await.unwrap();
         outcomes.sort_unstable();
         assert_eq!(outcomes, [(0, keys[0], true), (1, keys[1], true)]);
@@ -169,11 +203,18 @@ fn a_provider_that_withdraws_and_returns_within_a_second_wins_on_a_single_node()
     testing::run(1, async |network| {
         let node = network.start(Node::builder()).await.unwrap();
         for _ in 0..2 {
-            node.stop_providing(&keypair(70), KEY).await.unwrap();
-            node.provide(&keypair(70), KEY, b"back", PutOptions::default())
+            node.providers()
+                .withdraw(KEY)
+                .owner(&keypair(70))
                 .await
                 .unwrap();
-            assert_eq!(node.providers(KEY, 10).await.unwrap().len(), 1);
+            node.providers()
+                .announce(KEY)
+                .owner(&keypair(70))
+                .payload(b"back")
+                .await
+                .unwrap();
+            assert_eq!(node.providers().get(KEY).await.unwrap().len(), 1);
         }
     });
 }
@@ -183,8 +224,12 @@ fn a_payload_that_is_too_long_is_refused_and_not_cut() {
     testing::run(2, async |network| {
         let nodes = nodes(&network).await;
         let own = keypair(2);
-        let options = PutOptions::default();
-        let provided = nodes[1].provide(&own, KEY, &[7; 1025], options).await;
+        let provided = nodes[1]
+            .providers()
+            .announce(KEY)
+            .owner(&own)
+            .payload(&[7; 1025])
+            .await;
         let error = provided.unwrap_err().to_string();
         assert!(error.contains("larger than"), "{error}");
     });
@@ -213,9 +258,15 @@ async fn over_quic_a_node_announces_the_address_at_which_others_see_it() {
         nodes.push(node);
     }
     let own = Keypair::from_secret(&[61; 32]);
-    let options = PutOptions::default().wait_for_all(true);
-    nodes[1].provide(&own, KEY, b"here", options).await.unwrap();
-    let found = nodes[2].providers(KEY, 1).await.unwrap();
+    nodes[1]
+        .providers()
+        .announce(KEY)
+        .owner(&own)
+        .payload(b"here")
+        .wait_for_all()
+        .await
+        .unwrap();
+    let found = nodes[2].providers().get(KEY).await.unwrap();
     let contact = found[0].contact().expect("it says where it is");
     assert_eq!(contact.id, nodes[1].id());
     let port = nodes[1].local().address.sockets()[0].port();
@@ -233,12 +284,15 @@ fn a_provider_that_updates_ten_times_a_second_is_gone_within_its_ttl_after_a_cra
         let ttl = Duration::from_secs(10);
         let nodes = network.start_many(5, Node::builder()).await.unwrap();
         let provider = &nodes[4];
-        let options = PutOptions::default().ttl(ttl).republish(true);
         let mut last = String::new();
         for update in 0..600 {
             let payload = update.to_string();
             match provider
-                .provide(provider.keypair(), KEY, payload.as_bytes(), options)
+                .providers()
+                .announce(KEY)
+                .payload(payload.as_bytes())
+                .ttl(ttl)
+                .republish()
                 .await
             {
                 Ok(_) => last = payload,
@@ -246,10 +300,13 @@ fn a_provider_that_updates_ten_times_a_second_is_gone_within_its_ttl_after_a_cra
             }
             network.sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(nodes[0].providers(KEY, 10).await.unwrap()[0].payload, last);
+        assert_eq!(
+            nodes[0].providers().get(KEY).await.unwrap()[0].payload,
+            last
+        );
         network.crash(provider).await;
         network.sleep(ttl).await;
-        assert_eq!(nodes[0].providers(KEY, 10).await.unwrap().items, []);
+        assert_eq!(nodes[0].providers().get(KEY).await.unwrap().items, []);
     });
 }
 
@@ -268,12 +325,10 @@ fn a_leased_announcement_gets_the_present_address_of_its_node() {
             .unwrap();
         first.joined().await.unwrap();
         first
-            .provide(
-                first.keypair(),
-                KEY,
-                b"here",
-                PutOptions::default().republish(true),
-            )
+            .providers()
+            .announce(KEY)
+            .payload(b"here")
+            .republish()
             .await
             .unwrap();
         first.shutdown().await.unwrap();
@@ -283,7 +338,7 @@ fn a_leased_announcement_gets_the_present_address_of_its_node() {
             .await
             .unwrap();
         network.sleep(Duration::from_secs(60)).await;
-        let found = nodes[1].providers(KEY, 10).await.unwrap();
+        let found = nodes[1].providers().get(KEY).await.unwrap();
         assert_eq!(found[0].address, Some(moved.local().address.clone()));
         assert_eq!(found[0].payload, "here");
     });

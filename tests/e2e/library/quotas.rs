@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kad_core::limits::Source;
 use kad_core::{Key, Keypair};
 use kad_node::testing::{self};
-use kad_node::{Builder, NetworkKind, Node, NodeError, PutOptions};
+use kad_node::{Builder, NetworkKind, Node, NodeError};
 use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Scan, Store, StoredRecord};
 
 use crate::support::HOUR;
@@ -30,8 +30,13 @@ fn a_full_store_keeps_acknowledged_records_and_counts_its_refusals() {
         let second = network.start(small.store(backend.clone())).await.unwrap();
         let mut keys: Vec<Key> = Vec::new();
         for n in 0..20 {
-            let options = PutOptions::default().wait_for_all(true).min_replicas(1);
-            let stored = first.put(format!("value {n}"), options).await.unwrap();
+            let stored = first
+                .immutable()
+                .put(format!("value {n}"))
+                .wait_for_all()
+                .quorum(1)
+                .await
+                .unwrap();
             assert_eq!(stored.replicas.full, u16::from(n >= 5));
             keys.push(stored.key);
         }
@@ -51,7 +56,7 @@ fn a_full_store_keeps_acknowledged_records_and_counts_its_refusals() {
                 .iter()
                 .all(|record| record.source == sender && record.lease_ttl.is_none())
         );
-        let storage = second.stats().await.unwrap().storage;
+        let storage = second.diagnostics().stats().await.unwrap().storage;
         assert_eq!(storage.records, 5);
         assert_eq!(
             (storage.full_store, storage.free_bytes),
@@ -60,11 +65,10 @@ fn a_full_store_keeps_acknowledged_records_and_counts_its_refusals() {
         );
 
         // Leases count against the limit, but leasing a stored record takes no space.
-        let republish = PutOptions::default().republish(true);
-        let refused = second.put("its own", republish).await;
+        let refused = second.immutable().put("its own").republish().await;
         assert!(matches!(refused, Err(NodeError::StoreFull)), "{refused:?}");
-        second.put("value 0", republish).await.unwrap();
-        let storage = second.stats().await.unwrap().storage;
+        second.immutable().put("value 0").republish().await.unwrap();
+        let storage = second.diagnostics().stats().await.unwrap().storage;
         assert_eq!(
             (storage.records, storage.leased_bytes),
             (5, MIN_COUNTED_BYTES)
@@ -85,11 +89,20 @@ fn a_subnet_at_its_limit_is_refused_and_others_are_not() {
             .await
             .unwrap();
         let third = network.start(trusting()).await.unwrap();
-        let options = PutOptions::default().wait_for_all(true);
         for n in 0..8 {
-            first.put(format!("of one {n}"), options).await.unwrap();
+            first
+                .immutable()
+                .put(format!("of one {n}"))
+                .wait_for_all()
+                .await
+                .unwrap();
         }
-        third.put("of another", options).await.unwrap();
+        third
+            .immutable()
+            .put("of another")
+            .wait_for_all()
+            .await
+            .unwrap();
         let sent_by = |node: &Node| {
             let source = Source::of(node.local());
             held(&backend)
@@ -98,7 +111,7 @@ fn a_subnet_at_its_limit_is_refused_and_others_are_not() {
                 .count()
         };
         assert_eq!((sent_by(&first), sent_by(&third)), (3, 1));
-        let storage = second.stats().await.unwrap().storage;
+        let storage = second.diagnostics().stats().await.unwrap().storage;
         assert_eq!(storage.full_source, 5, "{storage:?}");
     });
 }
@@ -109,8 +122,12 @@ fn fetched_records_count_towards_the_quota_of_the_peer_that_served_them() {
         let first = network.start(trusting()).await.unwrap();
         let second = network.start(trusting()).await.unwrap();
         for n in 0..5 {
-            let options = PutOptions::default().wait_for_all(true);
-            first.put(format!("value {n}"), options).await.unwrap();
+            first
+                .immutable()
+                .put(format!("value {n}"))
+                .wait_for_all()
+                .await
+                .unwrap();
         }
         let backend = Arc::new(MemoryBackend::default());
         let third = network
@@ -118,7 +135,7 @@ fn fetched_records_count_towards_the_quota_of_the_peer_that_served_them() {
             .await
             .unwrap();
         network.sleep(2 * HOUR).await;
-        let stats = third.stats().await.unwrap();
+        let stats = third.diagnostics().stats().await.unwrap();
         assert_eq!((stats.storage.records, stats.core.records_pulled), (5, 5));
         let peers = [&first, &second].map(|node| Source::passed_on_by(node.local()));
         assert!(

@@ -8,9 +8,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use kad_core::record::MAX_TYPED_VALUE;
 use kad_node::testing::{self};
 use kad_node::{
-    Builder, Bytes, Checked, Decision, Entry, Keypair, Kind, KvOptions, Listing, ModePolicy,
-    MutableOptions, Node, NodeError, PutOptions, RecordError, RecordOrigin, RecordType,
-    RecordTypeId, SpawnError, Subkey, UnixTime, Validator, topic_key,
+    Builder, Bytes, Checked, Decision, Entry, Keypair, Kind, Listing, ModePolicy, Node, NodeError,
+    RecordError, RecordOrigin, RecordType, RecordTypeId, SpawnError, Subkey, UnixTime, Validator,
+    topic_key,
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -64,14 +64,11 @@ async fn scores(node: &Node, key: &str) -> Vec<Bytes> {
 }
 
 async fn score(node: &Node, key: &str, value: &str) -> Result<(), NodeError> {
-    node.records::<Scores>()
-        .put(key, value, PutOptions::default())
-        .await
-        .map(drop)
+    node.records::<Scores>().put(key, value).await.map(drop)
 }
 
 async fn held(node: &Node) -> usize {
-    node.local_records(None).count().await
+    node.local_store().records(None).count().await
 }
 
 #[test]
@@ -136,10 +133,7 @@ fn a_check_that_fails_or_panics_returns_an_error_and_the_nodes_keep_running() {
         let forger = with_k(6).record_type(Forgery).mode(ModePolicy::Client);
         let forger = network.start(forger).await.unwrap();
         for value in ["ann", "panic", "ann=1"] {
-            let put = forger
-                .records::<Forgery>()
-                .put("game", value, PutOptions::default())
-                .await;
+            let put = forger.records::<Forgery>().put("game", value).await;
             assert!(put.is_err(), "{value}");
         }
         score(&nodes[0], "game", "ann=2").await.unwrap();
@@ -166,19 +160,26 @@ fn a_lease_is_republished_by_the_type_or_by_a_signer_or_else_fails() {
             .start(player().signer(signer.clone()))
             .await
             .unwrap();
-        let leased = PutOptions::default().ttl(HOUR).republish(true);
-        let options = MutableOptions::default().put(leased);
 
         let failures = [
             writer
                 .records::<Scores>()
-                .put("other", "ann=1", leased)
+                .put("other", "ann=1")
+                .republish()
                 .await,
             writer
-                .put_mutable(&stranger, b"salt", "value", options)
+                .signed()
+                .put(b"salt", "value")
+                .owner(&stranger)
+                .ttl(HOUR)
+                .republish()
                 .await,
             writer
-                .provide(&stranger, topic_key("topic"), b"", leased)
+                .providers()
+                .announce(topic_key("topic"))
+                .owner(&stranger)
+                .ttl(HOUR)
+                .republish()
                 .await,
         ];
         for failure in failures {
@@ -191,15 +192,24 @@ fn a_lease_is_republished_by_the_type_or_by_a_signer_or_else_fails() {
 
         writer
             .records::<Scores>()
-            .put("renewed", "ann=1", leased)
+            .put("renewed", "ann=1")
+            .republish()
             .await
             .unwrap();
         writer
-            .put_mutable(&signer, b"salt", "value", options)
+            .signed()
+            .put(b"salt", "value")
+            .owner(&signer)
+            .ttl(HOUR)
+            .republish()
             .await
             .unwrap();
         writer
-            .provide(&signer, topic_key("topic"), b"", leased)
+            .providers()
+            .announce(topic_key("topic"))
+            .owner(&signer)
+            .ttl(HOUR)
+            .republish()
             .await
             .unwrap();
         let writer = network.restart(&writer).await.unwrap();
@@ -224,11 +234,12 @@ fn a_failed_write_of_a_batch_does_not_end_the_lease_of_a_successful_write() {
     testing::run(9, async |network| {
         let nodes = network.start_many(4, player()).await.unwrap();
         let records = [("renewed", "ann=2"), ("renewed", "ann=1")];
-        let leased = PutOptions::default().republish(true);
         let mut successes = 0;
         nodes[0]
             .records::<Scores>()
-            .put_many(records, leased, |written| {
+            .put_many(records)
+            .republish()
+            .on_outcome(|written| {
                 successes += usize::from(written.outcome.is_ok());
             })
             .await
@@ -251,7 +262,9 @@ fn read_popular_key(writers: usize, is_complete: bool) {
             let provider = Keypair::from_secret(blake3::hash(&number.to_be_bytes()).as_bytes());
             typed += usize::from(score(node, "popular", &format!("{number}=1")).await.is_ok());
             announced += usize::from(
-                node.provide(&provider, key, b"", PutOptions::default())
+                node.providers()
+                    .announce(key)
+                    .owner(&provider)
                     .await
                     .is_ok(),
             );
@@ -259,9 +272,11 @@ fn read_popular_key(writers: usize, is_complete: bool) {
         assert!(typed.min(announced) >= 200, "{typed} and {announced}");
         for node in nodes.iter().step_by(4) {
             let entries = node.records::<Scores>().get("popular").await.unwrap();
-            let providers = node.providers(key, 2000).await.unwrap();
+            let providers = node.providers().get(key).limit(2000).await.unwrap();
             let watched = node
-                .watch_providers(key, 2000)
+                .providers()
+                .watch(key)
+                .limit(2000)
                 .next()
                 .await
                 .unwrap()
@@ -280,7 +295,15 @@ fn read_popular_key(writers: usize, is_complete: bool) {
                     [writers; 3]
                 );
             }
-            assert!(!node.providers(key, 20).await.unwrap().is_complete);
+            assert!(
+                !node
+                    .providers()
+                    .get(key)
+                    .limit(20)
+                    .await
+                    .unwrap()
+                    .is_complete
+            );
         }
     });
 }
@@ -364,30 +387,25 @@ fn the_validator_sees_what_the_application_writes_and_reads_with_its_origin() {
             .validator(recorders[2].clone());
         let reader = network.start(reader).await.unwrap();
 
-        let options = PutOptions::default();
-        let value = writer.put("a=1", options).await.unwrap().key;
+        let value = writer.immutable().put("a=1").await.unwrap().key;
+        writer.put("key", "a=1").await.unwrap();
+        writer.signed().put(b"salt", "a=1").await.unwrap();
         writer
-            .kv()
-            .put("key", "a=1", KvOptions::default())
-            .await
-            .unwrap();
-        writer
-            .put_mutable(writer.keypair(), b"salt", "a=1", MutableOptions::default())
-            .await
-            .unwrap();
-        writer
-            .provide(writer.keypair(), value, b"a=1", options)
+            .providers()
+            .announce(value)
+            .payload(b"a=1")
             .await
             .unwrap();
         score(&writer, "game", "a=1").await.unwrap();
         for node in [&holder, &reader] {
-            node.get(value).await.unwrap().unwrap();
-            node.kv().get("key").await.unwrap().unwrap();
-            node.get_mutable(&writer.keypair().public(), b"salt")
+            node.immutable().get(value).await.unwrap().unwrap();
+            node.get("key").await.unwrap().unwrap();
+            node.signed()
+                .get(writer.id(), b"salt")
                 .await
                 .unwrap()
                 .unwrap();
-            assert_eq!(node.providers(value, 10).await.unwrap().len(), 1);
+            assert_eq!(node.providers().get(value).await.unwrap().len(), 1);
             assert_eq!(scores(node, "game").await, ["a=1"]);
         }
 
@@ -430,24 +448,23 @@ fn an_undecided_validator_neither_acknowledges_nor_deletes_and_repair_catches_up
                 .start(player().validator(recorder.clone()))
                 .await
                 .unwrap();
-            let all = KvOptions::default().wait_for_all(true);
-            nodes[0].kv().put("before", "1", all).await.unwrap();
+            nodes[0].put("before", "1").wait_for_all().await.unwrap();
 
             *recorder.mode.lock() = mode;
-            let stored = nodes[0].kv().put("during", "2", all).await.unwrap();
+            let stored = nodes[0].put("during", "2").wait_for_all().await.unwrap();
             assert_eq!(
                 (stored.replicas.replicas, stored.replicas.failing),
                 (3, 1),
                 "{mode}"
             );
-            let put = node.kv().put("own", "3", all).await;
+            let put = node.put("own", "3").wait_for_all().await;
             assert!(matches!(put, Err(NodeError::Undecided)), "{mode}: {put:?}");
-            let read = node.kv().get("before").await;
+            let read = node.get("before").await;
             assert!(
                 matches!(read, Err(NodeError::Undecided)),
                 "{mode}: {read:?}"
             );
-            assert_eq!(node.revalidate().await.unwrap().undecided, 1);
+            assert_eq!(node.local_store().revalidate().await.unwrap().undecided, 1);
 
             recorder.seen.lock().clear();
             network.sleep(HOUR / 2).await;
@@ -473,11 +490,7 @@ fn postponed_records_do_not_keep_repair_from_other_records() {
         for (prefix, count) in [("other", 20), ("wanted", 10)] {
             for number in 0..count {
                 let key = format!("{prefix} {number}");
-                holder
-                    .kv()
-                    .put(key, value, KvOptions::default())
-                    .await
-                    .unwrap();
+                holder.put(key, value).await.unwrap();
             }
         }
         let recorder = Recorder::default();
@@ -504,7 +517,7 @@ fn a_watch_drops_a_record_that_is_refused_after_a_revalidation_has_postponed_it(
         assert_eq!(lists.next().await.unwrap().unwrap().len(), 1);
 
         *recorder.mode.lock() = "later";
-        watcher.revalidate().await.unwrap();
+        watcher.local_store().revalidate().await.unwrap();
         network.sleep(MINUTE).await;
         *recorder.mode.lock() = "refuse";
         let mut empty = lists.filter(|list| ready(list.as_ref().is_ok_and(|list| list.is_empty())));
@@ -521,34 +534,28 @@ fn only_a_revalidation_deletes_a_refused_record_and_never_a_lease() {
             .start(player().validator(recorder.clone()))
             .await
             .unwrap();
-        other
-            .kv()
-            .put("held", "1", KvOptions::default())
-            .await
-            .unwrap();
-        node.kv()
-            .put("leased", "2", KvOptions::default())
-            .await
-            .unwrap();
+        other.put("held", "1").await.unwrap();
+        node.put("leased", "2").await.unwrap();
 
         *recorder.mode.lock() = "refuse";
         for key in ["held", "leased"] {
-            assert_eq!(node.kv().get(key).await.unwrap(), None);
+            assert_eq!(node.get(key).await.unwrap(), None);
         }
         network.sleep(2 * HOUR).await;
         assert_eq!(held(&node).await, 2);
 
-        let report = node.revalidate().await.unwrap();
+        let report = node.local_store().revalidate().await.unwrap();
         assert_eq!((report.deleted, report.leased), (1, 1));
         let left: Vec<_> = node
-            .local_records(Some(Kind::KeyValue))
+            .local_store()
+            .records(Some(Kind::KeyValue))
             .try_collect()
             .await
             .unwrap();
         assert!(matches!(&left[..], [record] if record.is_leased && record.entry.name == "leased"));
 
         *recorder.mode.lock() = "accept";
-        node.revalidate().await.unwrap();
+        node.local_store().revalidate().await.unwrap();
         let limit = Duration::from_secs(30);
         eventually_within(limit, "repair fetches the record", async || {
             held(&node).await == 2

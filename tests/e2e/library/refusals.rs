@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, Kind};
+use kad_node::local_store::DenyList;
 use kad_node::{
-    Builder, Decision, DenyList, Entry, ModePolicy, MutableOptions, Node, NodeError, PutOptions,
-    RecordOrigin, Validator, testing,
+    Builder, Decision, Entry, ModePolicy, Node, NodeError, RecordOrigin, Validator, testing,
 };
 
 use crate::support::eventually;
@@ -39,32 +39,56 @@ fn a_node_does_not_store_read_or_publish_records_that_its_validator_refuses() {
             .start(Node::builder().mode(ModePolicy::Client))
             .await
             .unwrap();
-        let put = client.put("bad", PutOptions::default()).await;
+        let put = client.immutable().put("bad").await;
         assert!(
             matches!(put, Err(NodeError::TooFewReplicas { replicas, .. }) if replicas.replicas == 0),
             "{put:?}"
         );
-        client.put("good", PutOptions::default()).await.unwrap();
-        assert_eq!(strict.stats().await.unwrap().core.refused.denied, 1);
+        client.immutable().put("good").await.unwrap();
+        assert_eq!(
+            strict
+                .diagnostics()
+                .stats()
+                .await
+                .unwrap()
+                .core
+                .refused
+                .denied,
+            1
+        );
 
         // A local put fails with the reason, before any peer is asked.
-        let sent = strict.stats().await.unwrap().core.requests_sent;
-        let put = strict.put("bad", PutOptions::default()).await.unwrap_err();
+        let sent = strict
+            .diagnostics()
+            .stats()
+            .await
+            .unwrap()
+            .core
+            .requests_sent;
+        let put = strict.immutable().put("bad").await.unwrap_err();
         assert_eq!(
             put.to_string(),
             "this node refuses the record: it is a bad word"
         );
-        assert_eq!(strict.stats().await.unwrap().core.requests_sent, sent);
+        assert_eq!(
+            strict
+                .diagnostics()
+                .stats()
+                .await
+                .unwrap()
+                .core
+                .requests_sent,
+            sent
+        );
 
         // It does not read such a record from other holders, but a less strict node does.
         let permissive = network.start(Node::builder()).await.unwrap();
-        let bad = permissive
-            .put("bad", PutOptions::default())
-            .await
-            .unwrap()
-            .key;
-        assert_eq!(strict.get(bad).await.unwrap(), None);
-        assert_eq!(client.get(bad).await.unwrap().unwrap().bytes, "bad");
+        let bad = permissive.immutable().put("bad").await.unwrap().key;
+        assert_eq!(strict.immutable().get(bad).await.unwrap(), None);
+        assert_eq!(
+            client.immutable().get(bad).await.unwrap().unwrap().bytes,
+            "bad"
+        );
         for node in [strict, client, permissive] {
             node.shutdown().await.unwrap();
         }
@@ -83,20 +107,17 @@ fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
             .await
             .unwrap();
         let owner = client.keypair();
-        let options = MutableOptions::default();
         for value in ["draft", "final"] {
-            client
-                .put_mutable(owner, b"", value, options)
-                .await
-                .unwrap();
+            client.signed().put(b"", value).owner(owner).await.unwrap();
         }
-        let newer = client.put_mutable(owner, b"", "bad", options).await;
+        let newer = client.signed().put(b"", "bad").owner(owner).await;
         assert!(
             matches!(newer.as_ref().map_err(NodeError::reason), Err(NodeError::TooFewReplicas { replicas, .. }) if replicas.replicas == 0),
             "{newer:?}"
         );
         let read = client
-            .get_mutable(&owner.public(), b"")
+            .signed()
+            .get(owner.node_id(), b"")
             .await
             .unwrap()
             .unwrap();
@@ -111,13 +132,7 @@ fn repair_skips_refused_records_and_requests_them_only_once() {
         let permissive = network.start(with_fast_repair()).await.unwrap();
         let mut keys: Vec<Key> = Vec::new();
         for value in ["bad", "listed", "good"] {
-            keys.push(
-                permissive
-                    .put(value, PutOptions::default())
-                    .await
-                    .unwrap()
-                    .key,
-            );
+            keys.push(permissive.immutable().put(value).await.unwrap().key);
         }
         let mut list = DenyList::default();
         list.deny_key(keys[1]);
@@ -127,23 +142,30 @@ fn repair_skips_refused_records_and_requests_them_only_once() {
             .await
             .unwrap();
         let rounds = async |more| {
-            let begun = strict.stats().await.unwrap().core.repairs;
+            let begun = strict.diagnostics().stats().await.unwrap().core.repairs;
             eventually("repair runs", async || {
-                strict.stats().await.unwrap().core.repairs > begun + more
+                strict.diagnostics().stats().await.unwrap().core.repairs > begun + more
             })
             .await;
         };
         eventually("a record is fetched", async || {
-            strict.stats().await.unwrap().core.records_pulled > 0
+            strict
+                .diagnostics()
+                .stats()
+                .await
+                .unwrap()
+                .core
+                .records_pulled
+                > 0
         })
         .await;
         rounds(2).await;
-        let stats = strict.stats().await.unwrap();
+        let stats = strict.diagnostics().stats().await.unwrap();
         assert_eq!((stats.storage.records, stats.core.records_pulled), (1, 1));
         // From now on a round compares the records, but sends no FETCH.
         let sent = stats.core.requests_sent;
         rounds(10).await;
-        let stats = (strict.stats().await.unwrap().core, stats.core);
+        let stats = (strict.diagnostics().stats().await.unwrap().core, stats.core);
         let rounds = stats.0.repairs - stats.1.repairs;
         let requests = stats.0.requests_sent - sent;
         assert!(
@@ -152,22 +174,28 @@ fn repair_skips_refused_records_and_requests_them_only_once() {
         );
         assert!(
             permissive
+                .diagnostics()
                 .holders(keys[0], Kind::Immutable)
                 .await
                 .unwrap()
                 .len()
                 == 1
         );
-        let denied = strict.get(keys[1]).await;
+        let denied = strict.immutable().get(keys[1]).await;
         assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
-        let denied = strict
-            .get_mutable(&permissive.keypair().public(), b"")
-            .await;
+        let denied = strict.signed().get(permissive.id(), b"").await;
         assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
         // A new deny list allows it.
-        assert_eq!(strict.set_deny_list(DenyList::default()).await.unwrap(), 0);
+        assert_eq!(
+            strict
+                .local_store()
+                .set_deny_list(DenyList::default())
+                .await
+                .unwrap(),
+            0
+        );
         eventually("the allowed record is fetched", async || {
-            strict.stats().await.unwrap().storage.records == 2
+            strict.diagnostics().stats().await.unwrap().storage.records == 2
         })
         .await;
         strict.shutdown().await.unwrap();
@@ -185,17 +213,19 @@ fn repair_fetches_a_refused_newer_version_only_once() {
         let owner = permissive.keypair();
         for value in ["final", "bad"] {
             permissive
-                .put_mutable(owner, b"", value, MutableOptions::default())
+                .signed()
+                .put(b"", value)
+                .owner(owner)
                 .await
                 .unwrap();
         }
         let rounds = async |more| {
-            let begun = strict.stats().await.unwrap().core.repairs;
+            let begun = strict.diagnostics().stats().await.unwrap().core.repairs;
             eventually("repair runs", async || {
-                strict.stats().await.unwrap().core.repairs > begun + more
+                strict.diagnostics().stats().await.unwrap().core.repairs > begun + more
             })
             .await;
-            strict.stats().await.unwrap()
+            strict.diagnostics().stats().await.unwrap()
         };
         let before = rounds(3).await;
         let after = rounds(10).await;
@@ -219,22 +249,37 @@ fn a_writer_that_exceeds_its_rate_writes_nothing() {
             .start(Node::builder().mode(ModePolicy::Client))
             .await
             .unwrap();
-        let options = MutableOptions::default().put(PutOptions::default().wait_for_all(true));
         for writer in [&client, &holders[0]] {
             let owner = writer.keypair();
             let mut last = 0;
             let error = loop {
-                match writer.put_mutable(owner, b"state", "x", options).await {
+                match writer
+                    .signed()
+                    .put(b"state", "x")
+                    .owner(owner)
+                    .wait_for_all()
+                    .await
+                {
                     Ok(stored) => last = stored.version,
                     Err(error) => break error,
                 }
             };
             assert!(matches!(error, NodeError::RateLimited), "{error:?}");
-            let read = holders[1].get_mutable(&owner.public(), b"state").await;
+            let read = holders[1].signed().get(owner.node_id(), b"state").await;
             assert_eq!(read.unwrap().unwrap().version, last);
         }
         for holder in &holders {
-            assert_eq!(holder.stats().await.unwrap().core.refused.rate_limited, 0);
+            assert_eq!(
+                holder
+                    .diagnostics()
+                    .stats()
+                    .await
+                    .unwrap()
+                    .core
+                    .refused
+                    .rate_limited,
+                0
+            );
         }
     });
 }
@@ -248,12 +293,17 @@ fn a_write_that_exceeds_the_rate_limit_of_its_holders_may_still_spread() {
             .await
             .unwrap();
         let owner = Keypair::from_secret(&[7; 32]);
-        let options = MutableOptions::default().put(PutOptions::default().wait_for_all(true));
         // Each writer stays within its own rate.
         let mut turns = writers.iter().cycle().take(28);
         let error = loop {
             let writer = turns.next().expect("the holders refuse a write");
-            if let Err(error) = writer.put_mutable(&owner, b"state", "x", options).await {
+            if let Err(error) = writer
+                .signed()
+                .put(b"state", "x")
+                .owner(&owner)
+                .wait_for_all()
+                .await
+            {
                 break error;
             }
         };
@@ -263,7 +313,17 @@ fn a_write_that_exceeds_the_rate_limit_of_its_holders_may_still_spread() {
         );
         assert!(error.to_string().contains("may still spread"), "{error}");
         for holder in &holders {
-            assert_eq!(holder.stats().await.unwrap().core.refused.rate_limited, 1);
+            assert_eq!(
+                holder
+                    .diagnostics()
+                    .stats()
+                    .await
+                    .unwrap()
+                    .core
+                    .refused
+                    .rate_limited,
+                1
+            );
         }
     });
 }

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use kad_node::diagnostics::HealthState;
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::PinState;
+use kad_node::net::WireAddress as _;
 use kad_node::{
-    AppNode, Builder, HealthState, Key, Keypair, ModePolicy, MutableOptions, NetworkKind, Node,
-    NodeError, PutOptions, SpawnError, WireAddress as _,
+    AppNode, Builder, Key, Keypair, ModePolicy, NetworkKind, Node, NodeError, SpawnError,
 };
 use kad_store::{Backend as _, Change, Commit, Limits, Store, StoreError, TAKEOVER_DELAY, Table};
 use kad_test_support::remote::{Fault, Remote, rows};
@@ -48,14 +49,16 @@ async fn pair(database: &Remote) -> (AppNode, AppNode) {
         .unwrap();
     node.joined().await.unwrap();
     eventually("the peer knows the node", async || {
-        !peer.contacts().await.unwrap().is_empty()
+        !peer.peers().contacts().await.unwrap().is_empty()
     })
     .await;
     (node, peer)
 }
 
 async fn put(node: &AppNode, value: &str) -> Key {
-    node.put(value, PutOptions::default().wait_for_all(true))
+    node.immutable()
+        .put(value)
+        .wait_for_all()
         .await
         .unwrap()
         .key
@@ -63,9 +66,10 @@ async fn put(node: &AppNode, value: &str) -> Key {
 
 async fn put_many(node: &AppNode, values: usize, ttl: Duration) {
     let values = (0..values).map(|number| number.to_string());
-    let options = PutOptions::default().ttl(ttl);
     assert_eq!(
-        node.put_many(values, options.wait_for_all(true), drop)
+        node.immutable()
+            .put_many(values)
+            .ttl(ttl)
             .await
             .unwrap()
             .failed,
@@ -95,12 +99,18 @@ async fn a_node_with_a_hanging_database_reads_from_peers_is_unhealthy_and_stops(
     let (node, _peer) = pair(&database).await;
     let key = put(&node, "value").await;
     database.set_fault(Some(Fault::Hangs));
-    assert_eq!(node.get(key).await.unwrap().unwrap().bytes, "value");
+    assert_eq!(
+        node.immutable().get(key).await.unwrap().unwrap().bytes,
+        "value"
+    );
     eventually("the hang is reported", async || {
-        node.store_error().is_some()
+        node.local_store().error().is_some()
     })
     .await;
-    assert_eq!(node.health().await.unwrap().state(), HealthState::Unhealthy);
+    assert_eq!(
+        node.diagnostics().health().await.unwrap().state(),
+        HealthState::Unhealthy
+    );
     within(60 * SECOND, "shutdown", node.shutdown())
         .await
         .unwrap();
@@ -115,9 +125,12 @@ async fn a_hang_of_a_minute_and_its_end_are_noticed_within_5_s() {
     let key = put(&node, "value").await;
     database.set_fault(Some(Fault::Hangs));
     let end = sleep(60 * SECOND);
-    let fails = async || node.store_error().is_some();
+    let fails = async || node.local_store().error().is_some();
     within(5 * SECOND, "unhealthy", eventually("unhealthy", fails)).await;
-    within(SECOND, "get", node.get(key)).await.unwrap().unwrap();
+    within(SECOND, "get", node.immutable().get(key))
+        .await
+        .unwrap()
+        .unwrap();
     end.await;
     peer.ping(node.local().clone())
         .await
@@ -131,7 +144,7 @@ async fn a_hang_of_a_minute_and_its_end_are_noticed_within_5_s() {
     .await;
     peer.ping(node.local().clone()).await.unwrap();
     database.set_fault(Some(Fault::Hangs));
-    within(SECOND, "first get", node.get(key))
+    within(SECOND, "first get", node.immutable().get(key))
         .await
         .unwrap()
         .unwrap();
@@ -151,11 +164,11 @@ async fn a_slow_disk_fails_no_put_and_does_not_hide_the_only_replica() {
     disk.set_fault(Some(Fault::Hangs));
     let stall = async {
         sleep(4 * SECOND).await;
-        let error = node.store_error();
+        let error = node.local_store().error();
         disk.set_fault(None);
         error
     };
-    let (error, found, _) = tokio::join!(stall, node.get(key), put(&node, "new"));
+    let (error, found, _) = tokio::join!(stall, node.immutable().get(key), put(&node, "new"));
     assert!(error.is_none(), "{error:?}");
     assert_eq!(found.unwrap().unwrap().bytes, "old");
     assert_eq!(
@@ -174,11 +187,14 @@ async fn a_slow_database_delays_the_read_of_the_only_replica() {
     let key = put(&node, "value").await;
     database.set_fault(Some(Fault::Hangs));
     let stall = async {
-        eventually("a call is overdue", async || node.store_error().is_some()).await;
+        eventually("a call is overdue", async || {
+            node.local_store().error().is_some()
+        })
+        .await;
         sleep(SECOND).await;
         database.set_fault(None);
     };
-    let ((), found) = tokio::join!(stall, node.get(key));
+    let ((), found) = tokio::join!(stall, node.immutable().get(key));
     assert_eq!(found.unwrap().unwrap().bytes, "value");
 }
 
@@ -188,23 +204,29 @@ async fn a_failing_database_is_not_reported_as_a_missing_record_or_a_missing_pee
     let node = on(&database).spawn_app().await.unwrap();
     let value = put(&node, "value").await;
     let owner = Keypair::from_secret(&[2; 32]);
-    let record = node.put_mutable(&owner, b"name", "value", MutableOptions::default());
+    let record = node.signed().put(b"name", "value").owner(&owner);
     record.await.unwrap();
     database.set_fault(Some(Fault::Refuses));
     let check = async || {
-        let found = node.get(value).await;
+        let found = node.immutable().get(value).await;
         assert!(matches!(found, Err(NodeError::Store(_))), "{found:?}");
-        let found = node.get_mutable(&owner.public(), b"name").await;
+        let found = node.signed().get(owner.node_id(), b"name").await;
         assert!(matches!(found, Err(NodeError::Store(_))), "{found:?}");
     };
     check().await;
-    let stored = node.put("other", PutOptions::default()).await;
+    let stored = node.immutable().put("other").await;
     assert!(matches!(stored, Err(NodeError::Store(_))), "{stored:?}");
 
     let peer = on_loopback().peer_record(false).spawn_app().await.unwrap();
     node.ping(peer.local().clone()).await.unwrap();
     check().await;
-    assert!(node.get(Key::from_bytes([7; 32])).await.unwrap().is_none());
+    assert!(
+        node.immutable()
+            .get(Key::from_bytes([7; 32]))
+            .await
+            .unwrap()
+            .is_none()
+    );
 }
 
 #[tokio::test]
@@ -237,7 +259,7 @@ async fn a_second_node_is_refused_and_a_node_that_has_lost_its_store_stops() {
         async || Store::claim(database.connect(), Limits::default(), Duration::ZERO).is_ok();
     eventually("the store is taken over", take_over).await;
     within(60 * SECOND, "stopped", node.stopped()).await;
-    let error = node.store_error();
+    let error = node.local_store().error();
     assert!(
         matches!(error.as_deref(), Some(StoreError::Fenced)),
         "{error:?}"
@@ -262,7 +284,7 @@ async fn a_partitioned_node_is_replaced_within_20_s_and_stops_within_5_s_of_its_
     let third = within(2 * SECOND, "restart", on(&database).spawn_app())
         .await
         .unwrap();
-    assert!(third.get(key).await.unwrap().is_some());
+    assert!(third.immutable().get(key).await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -277,7 +299,7 @@ async fn repair_restores_200_records_that_a_failover_has_lost() {
     .await;
     database.state().database = standby;
     let rebuilt = eventually("rebuilt", async || {
-        node.stats().await.unwrap().storage.rebuilds == 1
+        node.diagnostics().stats().await.unwrap().storage.rebuilds == 1
     });
     within(60 * SECOND, "rebuilt", rebuilt).await;
     eventually("the records are back", async || {
@@ -336,7 +358,8 @@ async fn an_upload_fails_if_the_database_has_lost_its_first_chunks() {
         sleep(SECOND).await;
         database.state().database = standby;
         let has_recovered = async || {
-            node.stats().await.unwrap().storage.rebuilds == 1 && node.store_error().is_none()
+            node.diagnostics().stats().await.unwrap().storage.rebuilds == 1
+                && node.local_store().error().is_none()
         };
         eventually("the store recovers", has_recovered).await;
         drop(input);
@@ -417,12 +440,23 @@ async fn a_node_without_a_data_directory_finds_its_peers_pins_and_kind_of_networ
         .spawn_app()
         .await
         .unwrap();
-    assert_eq!(node.network_kind(), NetworkKind::Cluster);
+    assert_eq!(node.diagnostics().network_kind(), NetworkKind::Cluster);
     assert_eq!(pins(&node).await[0].key, file.key);
     assert_eq!(read(&node, file.key).await.unwrap(), b"pinned");
-    let is_missed = |problem: &_| matches!(problem, kad_node::Problem::Unreachable(_));
+    let is_missed = |problem: &_| {
+        matches!(
+            problem,
+            kad_node::diagnostics::HealthProblem::Unreachable(_)
+        )
+    };
     eventually("the peer still counts", async || {
-        node.health().await.unwrap().problems.iter().any(is_missed)
+        node.diagnostics()
+            .health()
+            .await
+            .unwrap()
+            .problems
+            .iter()
+            .any(is_missed)
     })
     .await;
 }
@@ -493,7 +527,7 @@ async fn a_member_whose_store_fails_applies_a_revocation() {
     let home = home.spawn_app().await.unwrap();
     let [server, stolen] = others;
     eventually("home counts", async || {
-        server.storing_nodes().await.unwrap().len() == 2
+        server.cluster().storing_nodes().await.unwrap().len() == 2
     })
     .await;
     // A thief's node would not pass on its revocation.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kad_core::record::{put_status, signed_key};
 use kad_core::{Keypair, Kind, Verdict};
 use kad_node::testing::{self, Network};
-use kad_node::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions};
+use kad_node::{Change, Node, NodeError, Stored};
 use kad_store::store::PutRule;
 
 use crate::support::{MINUTE, with_k};
@@ -38,23 +38,9 @@ async fn nodes_with(network: &Network, count: u8, faulty: u8, put_rule: &PutRule
     nodes
 }
 
-fn expecting(version: u64) -> MutableOptions {
-    let mut options = MutableOptions::default();
-    options.expected = Some(version);
-    options
-}
-
-/// Waits for the answers of all holders.
-fn settled() -> MutableOptions {
-    let mut options = MutableOptions::default();
-    options.put = PutOptions::default().wait_for_all(true);
-    options
-}
-
-fn with_ttl(ttl: Duration) -> MutableOptions {
-    let mut options = MutableOptions::default();
-    options.put = PutOptions::default().ttl(ttl);
-    options
+fn refusals(stored: &Stored) -> u16 {
+    let count = stored.replicas;
+    count.full + count.key_full + count.failing + count.refusing
 }
 
 fn written(change: Option<Result<Change, NodeError>>) -> (u64, Vec<u8>) {
@@ -72,21 +58,27 @@ fn one_lying_holder_blocks_no_writes() {
         let mut version = 0;
         for _ in 0..4 {
             let stored = nodes[2]
-                .put_mutable(&owner, b"a", "a value", expecting(version))
+                .signed()
+                .put(b"a", "a value")
+                .owner(&owner)
+                .expected(version)
                 .await
                 .unwrap();
             assert!(
-                stored.version > version && stored.refused == 1,
+                stored.version > version && refusals(&stored) == 1,
                 "{stored:?}"
             );
             version = stored.version;
         }
         let stored = nodes[3]
-            .put_mutable(&owner, b"a", "another", settled())
+            .signed()
+            .put(b"a", "another")
+            .owner(&owner)
+            .wait_for_all()
             .await
             .unwrap();
         assert!(
-            stored.version > version && stored.refused == 1,
+            stored.version > version && refusals(&stored) == 1,
             "{stored:?}"
         );
     });
@@ -98,17 +90,23 @@ fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain_one_s
         let nodes = nodes(&network, 9, 3).await;
         let owner = Keypair::from_secret(&[98; 32]);
         let result = nodes[2]
-            .put_mutable(&owner, b"a", "a value", expecting(0))
+            .signed()
+            .put(b"a", "a value")
+            .owner(&owner)
+            .expected(0)
             .await;
         assert!(
             matches!(&result, Err(NodeError::Unconfirmed(reason)) if matches!(**reason, NodeError::Conflict { current: u64::MAX })),
             "{result:?}"
         );
         let stored = nodes[2]
-            .put_mutable(&owner, b"a", "a value", settled())
+            .signed()
+            .put(b"a", "a value")
+            .owner(&owner)
+            .wait_for_all()
             .await
             .unwrap();
-        assert_eq!(stored.refused, 3);
+        assert_eq!(refusals(&stored), 3);
     });
 }
 
@@ -126,15 +124,23 @@ fn holders_that_have_missed_a_version_cause_no_conflict() {
         let owner = Keypair::from_secret(&[92; 32]);
         for (version, value) in [(1, "first"), (2, "second")] {
             nodes[1]
-                .put_mutable(&owner, b"a", value, settled().version(version))
+                .signed()
+                .put(b"a", value)
+                .owner(&owner)
+                .wait_for_all()
+                .version(version)
                 .await
                 .unwrap();
         }
         let third = nodes[2]
-            .put_mutable(&owner, b"a", "third", expecting(2).version(3))
+            .signed()
+            .put(b"a", "third")
+            .owner(&owner)
+            .expected(2)
+            .version(3)
             .await;
         let third = third.unwrap();
-        assert_eq!((third.version, third.refused), (3, 0), "{third:?}");
+        assert_eq!((third.version, refusals(&third)), (3, 0), "{third:?}");
     });
 }
 
@@ -145,18 +151,20 @@ fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
         let owner = Keypair::from_secret(&[91; 32]);
         for version in 0..2 {
             let early = nodes[1]
-                .put_mutable(&owner, b"a", "early", expecting(5))
+                .signed()
+                .put(b"a", "early")
+                .owner(&owner)
+                .expected(5)
                 .await;
             let is_conflict =
                 matches!(early, Err(NodeError::Conflict { current }) if current == version);
             assert!(is_conflict, "{early:?}");
             let next = nodes[2]
-                .put_mutable(
-                    &owner,
-                    b"a",
-                    "next",
-                    expecting(version).version(version + 1),
-                )
+                .signed()
+                .put(b"a", "next")
+                .owner(&owner)
+                .expected(version)
+                .version(version + 1)
                 .await;
             assert_eq!(next.unwrap().version, version + 1);
         }
@@ -169,26 +177,29 @@ fn a_write_that_expects_an_expired_version_is_a_conflict() {
         let nodes = nodes(&network, 9, 0).await;
         let owner = Keypair::from_secret(&[90; 32]);
         let ttl = Duration::from_secs(3);
-        let mut options = with_ttl(ttl);
-        options.version = Some(5);
         nodes[1]
-            .put_mutable(&owner, b"a", "brief", options)
+            .signed()
+            .put(b"a", "brief")
+            .owner(&owner)
+            .ttl(ttl)
+            .version(5)
             .await
             .unwrap();
         network.sleep(ttl).await;
-        let expired = nodes[1].get_mutable(&owner.public(), b"a").await;
+        let expired = nodes[1].signed().get(owner.node_id(), b"a").await;
         assert_eq!(expired.unwrap(), None);
         let late = nodes[1]
-            .put_mutable(&owner, b"a", "late", expecting(5))
+            .signed()
+            .put(b"a", "late")
+            .owner(&owner)
+            .expected(5)
             .await;
         assert!(
             matches!(late, Err(NodeError::Conflict { current: 0 })),
             "{late:?}"
         );
         // A node that has never seen version 5 takes its clock.
-        let again = nodes[2]
-            .put_mutable(&owner, b"a", "again", MutableOptions::default())
-            .await;
+        let again = nodes[2].signed().put(b"a", "again").owner(&owner).await;
         assert_eq!(again.unwrap().version / 1_000_000, network.now().as_secs());
     });
 }
@@ -199,10 +210,13 @@ fn a_node_that_has_not_joined_does_not_claim_that_a_record_is_missing() {
         let absent = std::net::SocketAddr::from(([11, 99, 0, 1], 4000));
         let node = network.start(with_k(8).bootstrap(absent)).await.unwrap();
         let owner = Keypair::from_secret(&[89; 32]);
-        let read = node.get_mutable(&owner.public(), b"a").await;
+        let read = node.signed().get(owner.node_id(), b"a").await;
         assert!(matches!(read, Err(NodeError::Query(_))), "{read:?}");
         let alone = node
-            .put_mutable(&owner, b"a", "a value", expecting(3))
+            .signed()
+            .put(b"a", "a value")
+            .owner(&owner)
+            .expected(3)
             .await;
         assert!(matches!(alone, Err(NodeError::Query(_))), "{alone:?}");
     });
@@ -215,29 +229,38 @@ fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
         let owner = Keypair::from_secret(&[97; 32]);
         let hours = |hours: u64| Duration::from_secs(3600 * hours);
         let first = nodes[1]
-            .put_mutable(&owner, b"a", "long", with_ttl(hours(48)))
+            .signed()
+            .put(b"a", "long")
+            .owner(&owner)
+            .ttl(hours(48))
             .await
             .unwrap();
         let second = nodes[2]
-            .put_mutable(&owner, b"a", "short", with_ttl(hours(1)))
+            .signed()
+            .put(b"a", "short")
+            .owner(&owner)
+            .ttl(hours(1))
             .await
             .unwrap();
         assert_eq!(second.expires, first.expires);
         let third = nodes[3]
-            .put_mutable(&owner, b"a", "longer", with_ttl(hours(96)))
+            .signed()
+            .put(b"a", "longer")
+            .owner(&owner)
+            .ttl(hours(96))
             .await
             .unwrap();
         assert!(third.expires > second.expires);
-        let deleted = nodes[4]
-            .delete_mutable(&owner, b"a", MutableOptions::default())
-            .await
-            .unwrap();
+        let deleted = nodes[4].signed().delete(b"a").owner(&owner).await.unwrap();
         assert_eq!(
-            nodes[5].get_mutable(&owner.public(), b"a").await.unwrap(),
+            nodes[5].signed().get(owner.node_id(), b"a").await.unwrap(),
             None
         );
         let rewritten = nodes[6]
-            .put_mutable(&owner, b"a", "anew", with_ttl(hours(1)))
+            .signed()
+            .put(b"a", "anew")
+            .owner(&owner)
+            .ttl(hours(1))
             .await
             .unwrap();
         assert!(
@@ -258,18 +281,20 @@ fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
         let owner = Keypair::from_secret(&[94; 32]);
         for version in 0..3 {
             let stored = nodes[0]
-                .put_mutable(
-                    &owner,
-                    b"a",
-                    "a value",
-                    expecting(version).version(version + 1),
-                )
+                .signed()
+                .put(b"a", "a value")
+                .owner(&owner)
+                .expected(version)
+                .version(version + 1)
                 .await
                 .unwrap();
-            assert_eq!((stored.version, stored.replicas()), (version + 1, 1));
+            assert_eq!((stored.version, stored.replicas.replicas), (version + 1, 1));
         }
         let conflict = nodes[0]
-            .put_mutable(&owner, b"a", "late", expecting(1))
+            .signed()
+            .put(b"a", "late")
+            .owner(&owner)
+            .expected(1)
             .await;
         assert!(
             matches!(conflict, Err(NodeError::Conflict { current: 3 })),
@@ -277,7 +302,8 @@ fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
         );
         assert_eq!(
             nodes[0]
-                .get_mutable(&owner.public(), b"a")
+                .signed()
+                .get(owner.node_id(), b"a")
                 .await
                 .unwrap()
                 .unwrap()
@@ -294,16 +320,18 @@ fn records_of_a_denied_publisher_are_not_read_from_the_cache() {
         let owner = Keypair::from_secret(&[93; 32]);
         let key = signed_key(owner.node_id(), b"a");
         nodes[1]
-            .put_mutable(&owner, b"a", "a value", MutableOptions::default())
+            .signed()
+            .put(b"a", "a value")
+            .owner(&owner)
             .await
             .unwrap();
-        let mut watch = nodes[2].watch(key, WatchOptions::default());
+        let mut watch = nodes[2].signed().watch_by_key(key);
         assert_eq!(written(watch.next().await).1, b"a value");
         let list = format!("publisher {}", owner.public()).parse().unwrap();
-        nodes[2].set_deny_list(list).await.unwrap();
-        let denied = nodes[2].get_mutable(&owner.public(), b"a").await;
+        nodes[2].local_store().set_deny_list(list).await.unwrap();
+        let denied = nodes[2].signed().get(owner.node_id(), b"a").await;
         assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
-        let mut watch = nodes[2].watch(key, WatchOptions::default());
+        let mut watch = nodes[2].signed().watch_by_key(key);
         let nothing = tokio::time::timeout(MINUTE, watch.next()).await;
         assert!(nothing.is_err(), "{nothing:?}");
     });
@@ -315,21 +343,23 @@ fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
         let nodes = nodes(&network, 9, 0).await;
         let owner = Keypair::from_secret(&[96; 32]);
         let key = signed_key(owner.node_id(), b"a");
-        let mut watch = nodes[7].watch(key, WatchOptions::default());
+        let mut watch = nodes[7].signed().watch_by_key(key);
         let put = |version, value: &'static str| {
-            nodes[1].put_mutable(
-                &owner,
-                b"a",
-                value,
-                MutableOptions::default().version(version),
-            )
+            nodes[1]
+                .signed()
+                .put(b"a", value)
+                .owner(&owner)
+                .version(version)
         };
         put(1, "one").await.unwrap();
         assert_eq!(written(watch.next().await), (1, b"one".to_vec()));
         put(2, "two").await.unwrap();
         assert_eq!(written(watch.next().await), (2, b"two".to_vec()));
         nodes[2]
-            .delete_mutable(&owner, b"a", MutableOptions::default().version(3))
+            .signed()
+            .delete(b"a")
+            .owner(&owner)
+            .version(3)
             .await
             .unwrap();
         assert_eq!(
@@ -339,8 +369,8 @@ fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
         put(4, "four").await.unwrap();
         assert_eq!(written(watch.next().await), (4, b"four".to_vec()));
 
-        let mut late = nodes[5].watch(key, WatchOptions::default().after(4));
-        let mut slow = nodes[6].watch(key, WatchOptions::default());
+        let mut late = nodes[5].signed().watch_by_key(key).after(4);
+        let mut slow = nodes[6].signed().watch_by_key(key);
         put(5, "five").await.unwrap();
         put(6, "six").await.unwrap();
         let (version, _) = written(late.next().await);
@@ -361,7 +391,7 @@ fn a_worker_that_returns_after_its_record_has_expired_is_seen_by_readers_and_wat
     testing::run(1, async |network| {
         let nodes = nodes(&network, 9, 0).await;
         let key = signed_key(nodes[1].id(), b"a");
-        let mut watch = nodes[7].watch(key, WatchOptions::default());
+        let mut watch = nodes[7].signed().watch_by_key(key);
         let mut next = async || {
             tokio::time::timeout(2 * MINUTE, watch.next())
                 .await
@@ -370,14 +400,16 @@ fn a_worker_that_returns_after_its_record_has_expired_is_seen_by_readers_and_wat
         let mut worker = nodes[1].clone();
         // A caller's own number may be lower than that of the expired version.
         for version in [None, None, Some(1)] {
-            let options = with_ttl(MINUTE).version(version);
             let version = worker
-                .put_mutable(worker.keypair(), b"a", "up", options)
+                .signed()
+                .put(b"a", "up")
+                .ttl(MINUTE)
+                .version(version)
                 .await
                 .unwrap()
                 .version;
             assert_eq!(written(next().await).0, version);
-            let read = nodes[2].get_mutable(&worker.keypair().public(), b"a").await;
+            let read = nodes[2].signed().get(worker.id(), b"a").await;
             assert_eq!(read.unwrap().unwrap().version, version);
 
             network.crash(&worker).await;

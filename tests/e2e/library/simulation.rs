@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kad_node::files::PutFileOptions;
 use kad_node::testing::{self, Network};
-use kad_node::{AppNode, Key, Keypair, MutableOptions, Node, NodeError, Parameters, PutOptions};
+use kad_node::{AppNode, Key, Keypair, Node, NodeError, Parameters};
 
 use crate::support::apps::{StartApp as _, with_apps};
 
@@ -17,7 +17,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 async fn is_found(node: &Node, key: Key) -> bool {
-    node.get(key).await.unwrap().is_some()
+    node.immutable().get(key).await.unwrap().is_some()
 }
 
 /// Runs `count` nodes through loss, a partition and crashes while they write and read. Returns the
@@ -64,18 +64,20 @@ async fn write_and_read(nodes: &[AppNode], round: u8) {
         let value = format!("round {round} of {}", writer.id());
         let owner = writer.keypair();
         let topic = kad_node::topic_key("topic");
-        let mut watch = reader.watch(
-            kad_node::signed_key(writer.id(), b"state"),
-            Default::default(),
-        );
+        let mut watch = reader.signed().watch(writer.id(), b"state");
         let _ = writer
-            .put_mutable(owner, b"state", value.clone(), MutableOptions::default())
+            .signed()
+            .put(b"state", value.clone())
+            .owner(owner)
             .await;
         let _ = tokio::time::timeout(MINUTE, watch.next()).await;
         let _ = writer
-            .provide(owner, topic, b"", PutOptions::default().republish(true))
+            .providers()
+            .announce(topic)
+            .owner(owner)
+            .republish()
             .await;
-        let _ = reader.providers(topic, 10).await;
+        let _ = reader.providers().get(topic).await;
         let options = PutFileOptions::default().encrypt(true);
         if let Ok(file) = writer
             .pins()
@@ -141,10 +143,17 @@ fn only_leased_records_are_left_after(duration: Duration, count: usize) {
     testing::run(3, async |network| {
         let messages = count_messages(&network);
         let nodes = network.start_many(count, Node::builder()).await.unwrap();
-        let options = PutOptions::default().ttl(5 * MINUTE);
-        let short = nodes[0].put("short", options).await.unwrap();
+        let short = nodes[0]
+            .immutable()
+            .put("short")
+            .ttl(5 * MINUTE)
+            .await
+            .unwrap();
         let leased = nodes[0]
-            .put("leased", options.republish(true))
+            .immutable()
+            .put("leased")
+            .ttl(5 * MINUTE)
+            .republish()
             .await
             .unwrap();
         network.sleep(4 * MINUTE).await;
@@ -192,20 +201,29 @@ fn a_record_is_no_longer_republished_after_its_lease_has_ended() {
         let [node, _, reader] = &nodes[..] else {
             unreachable!()
         };
-        let lease = PutOptions::default().ttl(10 * MINUTE).republish(true);
-        let mut version = MutableOptions::default();
-        version.put = lease;
-        let value = node.put("value", lease).await.unwrap().key;
-        node.provide(node.keypair(), value, b"", lease)
-            .await
-            .unwrap();
-        let signed = node
-            .put_mutable(node.keypair(), b"a", "b", version)
+        let value = node
+            .immutable()
+            .put("value")
+            .ttl(10 * MINUTE)
+            .republish()
             .await
             .unwrap()
             .key;
-        let mut options = PutFileOptions::default();
-        options.put = lease;
+        node.providers()
+            .announce(value)
+            .ttl(10 * MINUTE)
+            .republish()
+            .await
+            .unwrap();
+        let signed = node
+            .signed()
+            .put(b"a", "b")
+            .ttl(10 * MINUTE)
+            .republish()
+            .await
+            .unwrap()
+            .key;
+        let options = PutFileOptions::default().ttl(10 * MINUTE).pin(true);
         let file = node
             .pins()
             .put("label", &b"file"[..], options, |_| ())
@@ -213,11 +231,20 @@ fn a_record_is_no_longer_republished_after_its_lease_has_ended() {
             .unwrap()
             .key;
 
-        assert_eq!(node.stop_republishing(value).await.unwrap(), 2);
-        assert_eq!(node.stop_republishing(signed).await.unwrap(), 1);
-        assert_eq!(node.stop_republishing(signed).await.unwrap(), 0);
         assert_eq!(
-            node.stop_republishing(file).await.unwrap(),
+            node.local_store().stop_republishing(value).await.unwrap(),
+            2
+        );
+        assert_eq!(
+            node.local_store().stop_republishing(signed).await.unwrap(),
+            1
+        );
+        assert_eq!(
+            node.local_store().stop_republishing(signed).await.unwrap(),
+            0
+        );
+        assert_eq!(
+            node.local_store().stop_republishing(file).await.unwrap(),
             0,
             "it has a label"
         );
@@ -234,8 +261,8 @@ fn a_record_is_no_longer_republished_after_its_lease_has_ended() {
 
         network.sleep(HOUR / 2).await;
         assert!(!is_found(reader, value).await);
-        assert!(reader.read_mutable(signed).await.unwrap().is_none());
-        assert!(reader.providers(value, 1).await.unwrap().is_empty());
+        assert!(reader.signed().get_by_key(signed).await.unwrap().is_none());
+        assert!(reader.providers().get(value).await.unwrap().is_empty());
         assert!(is_found(reader, file).await);
     });
 }
@@ -244,14 +271,14 @@ fn a_record_is_no_longer_republished_after_its_lease_has_ended() {
 fn a_crashed_node_notifies_no_peer_and_returns_with_its_id_records_and_contacts() {
     testing::run(5, async |network| {
         let nodes = network.start_many(2, Node::builder()).await.unwrap();
-        let stored = nodes[0].put("value", PutOptions::default()).await.unwrap();
+        let stored = nodes[0].immutable().put("value").await.unwrap();
         network.sleep(MINUTE).await;
         let messages = count_messages(&network);
         network.crash(&nodes[0]).await;
         assert_eq!(messages.load(Ordering::Relaxed), 0);
-        assert_eq!(nodes[1].contacts().await.unwrap().len(), 1);
+        assert_eq!(nodes[1].peers().contacts().await.unwrap().len(), 1);
         assert!(matches!(
-            nodes[0].get(stored.key).await,
+            nodes[0].immutable().get(stored.key).await,
             Err(NodeError::Stopped)
         ));
 
@@ -260,7 +287,10 @@ fn a_crashed_node_notifies_no_peer_and_returns_with_its_id_records_and_contacts(
         assert_eq!(first.local(), nodes[0].local());
         assert!(is_found(&first, stored.key).await);
         // Only a node with saved contacts tries to join, as no other node runs.
-        assert!(matches!(first.join_state(), kad_node::JoinState::Failed(_)));
+        assert!(matches!(
+            first.diagnostics().join_state(),
+            kad_node::diagnostics::JoinState::Failed(_)
+        ));
     });
 }
 
@@ -269,8 +299,7 @@ fn a_record_crosses_a_partition_only_after_it_has_healed() {
     testing::run(6, async |network| {
         let nodes = network.start_many(6, Node::builder()).await.unwrap();
         network.partition(&nodes[..3]);
-        let options = PutOptions::default().min_replicas(1);
-        let stored = nodes[0].put("value", options).await.unwrap();
+        let stored = nodes[0].immutable().put("value").quorum(1).await.unwrap();
         assert!(is_found(&nodes[2], stored.key).await);
         assert!(!is_found(&nodes[3], stored.key).await);
         network.heal();
@@ -296,15 +325,24 @@ fn latency_and_loss_apply_from_the_next_request() {
 fn a_clock_offset_applies_to_one_node_and_survives_a_restart() {
     testing::run(8, async |network| {
         let nodes = network.start_many(2, Node::builder()).await.unwrap();
-        let mut options = MutableOptions::default();
-        options.put = PutOptions::default().ttl(HOUR);
-        let stored = nodes[0]
-            .put_mutable(nodes[0].keypair(), b"a", "b", options)
-            .await
-            .unwrap();
+        let stored = nodes[0].signed().put(b"a", "b").ttl(HOUR).await.unwrap();
         network.set_clock_offset(&nodes[1], 7200);
-        assert!(nodes[0].read_mutable(stored.key).await.unwrap().is_some());
-        assert!(nodes[1].read_mutable(stored.key).await.unwrap().is_none());
+        assert!(
+            nodes[0]
+                .signed()
+                .get_by_key(stored.key)
+                .await
+                .unwrap()
+                .is_some()
+        );
+        assert!(
+            nodes[1]
+                .signed()
+                .get_by_key(stored.key)
+                .await
+                .unwrap()
+                .is_none()
+        );
         let restarted = network.restart(&nodes[1]).await.unwrap();
         assert_eq!(restarted.now(), network.now() + 2 * HOUR);
         assert_eq!(nodes[0].now(), network.now());
@@ -329,7 +367,7 @@ fn nodes_that_start_concurrently_form_one_network() {
         let nodes = futures::future::try_join_all(starts).await.unwrap();
         network.sleep(MINUTE).await;
         for node in &nodes {
-            assert_eq!(node.contacts().await.unwrap().len(), 4);
+            assert_eq!(node.peers().contacts().await.unwrap().len(), 4);
         }
     });
 }

@@ -11,10 +11,8 @@ use kad_net::memory::MemoryTransport;
 use kad_net::quic::QuicLimits;
 use kad_net::wire::watch::{Changes, MAX_WAIT, Watch};
 use kad_net::{Answer, Inbound, Reply as _, Transport, TransportStats, WireAddress};
-use kad_node::{
-    Builder, Mdns, ModePolicy, MutableOptions, Node, NodeError, PutOptions, WatchOptions,
-    signed_key, testing, topic_key,
-};
+use kad_node::net::Mdns;
+use kad_node::{Builder, ModePolicy, Node, NodeError, signed_key, testing, topic_key};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -40,8 +38,10 @@ fn key(salt: u16) -> Key {
 }
 
 async fn write(node: &Node, salt: u16) -> u64 {
-    let options = MutableOptions::default().put(PutOptions::default().min_replicas(1));
-    node.put_mutable(&keypair(200), &salt.to_be_bytes(), "value", options)
+    node.signed()
+        .put(&salt.to_be_bytes(), "value")
+        .owner(&keypair(200))
+        .quorum(1)
         .await
         .unwrap()
         .version
@@ -59,7 +59,7 @@ async fn next<T>(watch: &mut (impl Stream<Item = Result<T, NodeError>> + Unpin))
 fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
     testing::run(1, async |network| {
         let node = network.start(server()).await.unwrap();
-        let mut watch = node.watch(key(0), WatchOptions::default());
+        let mut watch = node.signed().watch_by_key(key(0));
         assert!(timeout(PATIENCE, watch.next()).await.is_err());
         let version = write(&node, 0).await;
         assert_eq!(next(&mut watch).await.version(), version);
@@ -72,10 +72,12 @@ fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
         let nodes = network.start_many(3, server()).await.unwrap();
         let version = write(&nodes[2], 0).await;
         let watcher = network.start(client()).await.unwrap();
-        let mut watch = watcher.watch(key(0), WatchOptions::default());
+        let mut watch = watcher.signed().watch_by_key(key(0));
         assert_eq!(next(&mut watch).await.version(), version);
         let (reads, counted) = watch::channel(0);
-        watcher.observe_queries(move |_, _| reads.send_modify(|reads| *reads += 1));
+        watcher
+            .diagnostics()
+            .observe_queries(move |_, _| reads.send_modify(|reads| *reads += 1));
         let version = write(&nodes[2], 0).await;
         assert_eq!(
             (next(&mut watch).await.version(), *counted.borrow()),
@@ -94,7 +96,7 @@ fn providers_are_reported_when_they_appear_withdraw_and_expire() {
         let topic = topic_key("printers");
         let node = network.start(server()).await.unwrap();
         let watcher = network.start(client()).await.unwrap();
-        let mut lists = watcher.watch_providers(topic, 10);
+        let mut lists = watcher.providers().watch(topic);
         let mut ids = async || -> Vec<NodeId> {
             next(&mut lists)
                 .await
@@ -103,20 +105,24 @@ fn providers_are_reported_when_they_appear_withdraw_and_expire() {
                 .collect()
         };
         assert_eq!(ids().await, []);
-        node.provide(&keypair(7), topic, b"", PutOptions::default())
+        node.providers()
+            .announce(topic)
+            .owner(&keypair(7))
             .await
             .unwrap();
         assert_eq!(ids().await, [keypair(7).node_id()]);
-        node.stop_providing(&keypair(7), topic).await.unwrap();
+        node.providers()
+            .withdraw(topic)
+            .owner(&keypair(7))
+            .await
+            .unwrap();
         assert_eq!(ids().await, []);
-        node.provide(
-            &keypair(8),
-            topic,
-            b"",
-            PutOptions::default().ttl(Duration::from_secs(3)),
-        )
-        .await
-        .unwrap();
+        node.providers()
+            .announce(topic)
+            .owner(&keypair(8))
+            .ttl(Duration::from_secs(3))
+            .await
+            .unwrap();
         assert_eq!(ids().await, [keypair(8).node_id()]);
         assert_eq!(ids().await, []);
     });
@@ -193,7 +199,11 @@ fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped
         let same_prefix = Key::from_limbs([topic.to_limbs()[0], 0, 0, 0]);
         *forged.last_mut().unwrap() ^= 1;
         let lies = [signed(7, topic), signed(5, same_prefix), forged, Vec::new()].map(Bytes::from);
-        node.stop_providing(&keypair(7), topic).await.unwrap();
+        node.providers()
+            .withdraw(topic)
+            .owner(&keypair(7))
+            .await
+            .unwrap();
         let (counter, mut sessions) = watch::channel(0);
         let address = SocketAddr::from(([8, 8, 8, 8], 4000));
         let builder = server().bootstrap(socket(&node));
@@ -202,13 +212,15 @@ fn a_holder_that_replays_and_forges_announcements_changes_nothing_and_is_dropped
         liar.joined().await.unwrap();
 
         let watcher = network.start(client()).await.unwrap();
-        let mut lists = watcher.watch_providers(topic, 10);
+        let mut lists = watcher.providers().watch(topic);
         assert_eq!(next(&mut lists).await.items, []);
         timeout(PATIENCE, sessions.wait_for(|sessions| *sessions > 1))
             .await
             .unwrap()
             .unwrap();
-        node.provide(&keypair(8), topic, b"", PutOptions::default())
+        node.providers()
+            .announce(topic)
+            .owner(&keypair(8))
             .await
             .unwrap();
         assert!(matches!(&next(&mut lists).await[..], [only] if only.id == keypair(8).node_id()));
@@ -251,7 +263,7 @@ fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_gets_it
         assert_eq!(admitted, [16, 16], "a quarter of 128 connections");
 
         let watcher = network.start(client()).await.unwrap();
-        let mut watch = watcher.watch(key(0), WatchOptions::default());
+        let mut watch = watcher.signed().watch_by_key(key(0));
         for _ in 0..2 {
             let version = write(&node, 0).await;
             assert_eq!(next(&mut watch).await.version(), version);
@@ -272,7 +284,7 @@ async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
         .await
         .unwrap();
     let mut watches: Vec<_> = (0..300)
-        .map(|salt| watcher.watch(key(salt), WatchOptions::default()))
+        .map(|salt| watcher.signed().watch_by_key(key(salt)))
         .collect();
     // The second burst has more changes than fit into one answer.
     for (writer, parallel) in [(&node, 16), (&node, 128), (&watcher, 16)] {
@@ -293,7 +305,7 @@ fn watches_move_to_the_new_holders_when_the_network_grows() {
         let nodes = network.start_many(4, server()).await.unwrap();
         let watcher = network.start(client()).await.unwrap();
         let mut watches: Vec<_> = (0..20)
-            .map(|salt| watcher.watch(key(salt), WatchOptions::default()))
+            .map(|salt| watcher.signed().watch_by_key(key(salt)))
             .collect();
         join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
         join_all(watches.iter_mut().map(next)).await;
@@ -334,7 +346,7 @@ fn one_address_with_the_ids_closest_to_a_key_does_not_silence_its_watch() {
             sybil.joined().await.unwrap();
         }
         let watcher = network.start(client()).await.unwrap();
-        let mut watch = watcher.watch(key(0), WatchOptions::default());
+        let mut watch = watcher.signed().watch_by_key(key(0));
         assert!(timeout(PATIENCE, watch.next()).await.is_err());
         for writer in &nodes[..5] {
             let version = write(writer, 0).await;

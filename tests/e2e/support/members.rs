@@ -3,7 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use kad_node::members::JoinFile;
-use kad_node::{AppNode, Apps, Builder, Keypair, Node, WireAddress as _};
+use kad_node::net::WireAddress as _;
+use kad_node::{AppNode, Apps, Builder, Keypair, Node};
 
 use crate::support::apps::SpawnApp as _;
 

@@ -5,10 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{Content, ReplicaClass, Slot, immutable_key};
 use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
-use kad_dht::unstable::{Check, Environment, Extended, HolderCounter};
-use kad_dht::{
-    Contact, NodeAddress, NodeError, PutOptions, QueryStats, ReplicaCount, Stored, Value,
-};
+use kad_dht::diagnostics::QueryStats;
+use kad_dht::unstable::{Check, Environment, Extended, HolderCounter, WriteOptions, with_options};
+use kad_dht::{Contact, NodeAddress, NodeError, ReplicaCount, Stored, Value};
 use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
@@ -62,12 +61,12 @@ pub(super) trait ChunkStore: Sync {
     /// The clock, the random numbers and the threads.
     fn environment(&self) -> &Environment;
 
-    /// Stores a chunk or an index node, as [`Node::put`](kad_dht::Node::put) stores a value.
+    /// Stores a chunk or an index node as an immutable value.
     fn put(
         &self,
         content: Content,
         value: &Bytes,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> impl Future<Output = Result<StoredChunk, NodeError>> + Send;
 
     /// Extends the TTL of stored values of one class.
@@ -76,26 +75,26 @@ pub(super) trait ChunkStore: Sync {
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> impl Future<Output = Result<Extended, NodeError>> + Send;
 
     /// The bytes of new values of a class that still fit; `None` if that is unknown.
     fn capacity(
         &self,
         replicas: ReplicaClass,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> impl Future<Output = Option<u64>> + Send;
 
-    /// Finds a value, as [`Node::get`](kad_dht::Node::get) does, but asks one node at a time.
+    /// Finds an immutable value, and asks one node at a time.
     fn get(&self, key: Key) -> impl Future<Output = Result<Option<FoundChunk>, NodeError>> + Send;
 
-    /// Whether a value has fewer than `min_replicas` of k replicas, scaled to its class, and fewer
+    /// Whether a value has fewer than `threshold` of k replicas, scaled to its class, and fewer
     /// than the network could hold.
     fn is_under_replicated(
         &self,
         content: Content,
         value: &Bytes,
-        min_replicas: usize,
+        threshold: usize,
     ) -> impl Future<Output = Result<bool, NodeError>> + Send;
 
     /// Whether this node has pinned the value with this key.
@@ -132,10 +131,11 @@ impl AppNode {
     pub(super) async fn store_chunk(
         &self,
         record: Record,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<StoredChunk, NodeError> {
         let _permit = self.files_state().writes.acquire().await;
-        Ok(self.store(record, options).await?.into())
+        let stored = with_options(self.put_record(record), options).await?;
+        Ok(stored.into())
     }
 }
 
@@ -148,10 +148,13 @@ impl ChunkStore for AppNode {
         &self,
         content: Content,
         value: &Bytes,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<StoredChunk, NodeError> {
-        self.store_chunk(self.chunk(content, value, options.ttl)?, options)
-            .await
+        self.store_chunk(
+            self.chunk(content, value, options.ttl_or_default())?,
+            options,
+        )
+        .await
     }
 
     async fn extend_ttl(
@@ -159,14 +162,14 @@ impl ChunkStore for AppNode {
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<Extended, NodeError> {
         self.internals()
             .extend_ttl(keys, replicas, expiry, options)
             .await
     }
 
-    async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
+    async fn capacity(&self, replicas: ReplicaClass, options: WriteOptions) -> Option<u64> {
         self.internals().capacity(replicas, options).await
     }
 
@@ -179,15 +182,15 @@ impl ChunkStore for AppNode {
         &self,
         content: Content,
         value: &Bytes,
-        min_replicas: usize,
+        threshold: usize,
     ) -> Result<bool, NodeError> {
-        if self.contacts().await?.is_empty() {
+        if self.peers().contacts().await?.is_empty() {
             return Err(QueryError::NoContacts.into());
         }
         let wanted = self
             .internals()
             .config()
-            .scale_to(content.replicas(), min_replicas);
+            .scale_to(content.replicas(), threshold);
         let counter = HolderCounter::new(self, Check::Index, wanted);
         let count = counter.count(&[immutable_key(content, value)]).await?[0];
         // A small network has no other nodes that could hold it.
@@ -227,7 +230,7 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
     chunks: &C,
     content: Content,
     value: &Bytes,
-    options: PutOptions,
+    options: WriteOptions,
     retry_delay: Duration,
 ) -> Result<StoredChunk, NodeError> {
     retry(

@@ -33,7 +33,7 @@ mod tests;
 use std::sync::Arc;
 use std::{io, iter};
 
-pub use self::entry::{Entry, EntryKind, Totals};
+pub use self::entry::{DirectoryEntry, EntryKind, Totals};
 pub use self::error::{Defect, DirectoryError, EntryError, EntryProblem, ExtractError, PackError};
 use self::listing::Listing;
 #[cfg(unix)]
@@ -97,7 +97,7 @@ impl Directory {
 
     /// The entry at a path. The root and all parents of an entry exist, even if the archive omits
     /// them. Links are not followed.
-    pub fn entry(&self, path: &[u8]) -> Option<Entry> {
+    pub fn entry(&self, path: &[u8]) -> Option<DirectoryEntry> {
         self.listing
             .subtree(path)
             .first()
@@ -112,7 +112,7 @@ impl Directory {
         &'a self,
         path: &[u8],
         after: Option<&[u8]>,
-    ) -> impl Iterator<Item = Entry> + use<'a> {
+    ) -> impl Iterator<Item = DirectoryEntry> + use<'a> {
         let listing = &*self.listing;
         let mut rest = listing.subtree(path).get(1..).unwrap_or_default();
         if let Some(name) = after {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use kad_core::outcome::QueryStats;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, QueryError, UnixTime};
-use kad_dht::unstable::{Environment, Extended};
-use kad_dht::{NodeError, PutOptions, ReplicaCount};
+use kad_dht::unstable::{Environment, Extended, WriteOptions};
+use kad_dht::{NodeError, ReplicaCount};
 use tokio::time::Instant;
 
 use crate::files::chunk_store::{ChunkStore, FoundChunk, StoredChunk};
@@ -150,7 +150,7 @@ impl ChunkStore for Map {
         &self,
         content: Content,
         value: &Bytes,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<StoredChunk, NodeError> {
         let _ticket = Ticket::new(self);
         let key = immutable_key(content, value);
@@ -161,7 +161,7 @@ impl ChunkStore for Map {
         self.expiries
             .lock()
             .unwrap()
-            .insert(key, Instant::now() + options.ttl);
+            .insert(key, Instant::now() + options.ttl_or_default());
         self.replace(key, content, value.clone());
         self.lacking.lock().unwrap().remove(&key);
         self.calls.lock().unwrap().put_in_order.push(key);
@@ -186,7 +186,7 @@ impl ChunkStore for Map {
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        _: PutOptions,
+        _: WriteOptions,
     ) -> Result<Extended, NodeError> {
         let now = Instant::now();
         let ttl = Duration::from_secs(expiry.secs_since(UnixTime::system()));
@@ -205,7 +205,7 @@ impl ChunkStore for Map {
         })
     }
 
-    async fn capacity(&self, _: ReplicaClass, _: PutOptions) -> Option<u64> {
+    async fn capacity(&self, _: ReplicaClass, _: WriteOptions) -> Option<u64> {
         self.space
     }
 

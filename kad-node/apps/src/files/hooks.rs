@@ -6,8 +6,10 @@ use futures::future::BoxFuture;
 use kad_core::driver::Origin;
 use kad_core::record::Slot;
 use kad_core::{Key, Kind, NodeId, Rules, UnixTime, Verdict};
+use kad_dht::Node;
+use kad_dht::diagnostics::ApplicationProblem;
+use kad_dht::local_store::DenyList;
 use kad_dht::unstable::{Application, HookFuture, StoreHooks};
-use kad_dht::{ApplicationProblem, DenyList, Node};
 use kad_store::{Meta, Put, Reader, Store, StoreError};
 
 use super::pins::editor::{EditError, Editor};

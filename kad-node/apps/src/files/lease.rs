@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, UnixTime};
-use kad_dht::unstable::{Environment, Extended};
-use kad_dht::{NodeError, PutOptions};
+use kad_dht::NodeError;
+use kad_dht::unstable::{Environment, Extended, WriteOptions};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::chunk_store::{ChunkStore, FoundChunk, StoredChunk};
@@ -88,9 +88,9 @@ impl<'a> Lease<'a> {
         let id = self.id;
         // This passes through the driver, so the writes of a cancelled transfer reach the store
         // before the release.
-        let stats = node.stats().await?;
+        let stats = node.diagnostics().stats().await?;
         // Repair would fetch the records again for a node that holds every chunk of its network.
-        let holds_all = node.is_storing()
+        let holds_all = node.diagnostics().is_storing()
             && (1..node.internals().config().chunk_replicas).contains(&stats.core.contacts);
         let keep = holds_all && !stats.storage.is_disk_full;
         let mut after = None;
@@ -162,9 +162,9 @@ impl ChunkStore for Lease<'_> {
         &self,
         content: Content,
         value: &Bytes,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<StoredChunk, NodeError> {
-        let record = self.node.chunk(content, value, options.ttl)?;
+        let record = self.node.chunk(content, value, options.ttl_or_default())?;
         self.add(record.key(), self.node.store_chunk(record, options))
             .await
     }
@@ -174,7 +174,7 @@ impl ChunkStore for Lease<'_> {
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<Extended, NodeError> {
         let extended = self
             .node
@@ -198,7 +198,7 @@ impl ChunkStore for Lease<'_> {
         Ok(extended)
     }
 
-    async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
+    async fn capacity(&self, replicas: ReplicaClass, options: WriteOptions) -> Option<u64> {
         let local = self.node.internals().storage().stats().free_bytes;
         Some(
             self.node
@@ -216,10 +216,10 @@ impl ChunkStore for Lease<'_> {
         &self,
         content: Content,
         value: &Bytes,
-        min_replicas: usize,
+        threshold: usize,
     ) -> Result<bool, NodeError> {
         self.node
-            .is_under_replicated(content, value, min_replicas)
+            .is_under_replicated(content, value, threshold)
             .await
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kad_dht::PutOptions;
+use kad_dht::unstable::WriteOptions;
 
 use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 
@@ -12,7 +12,7 @@ use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 pub struct PutFileOptions {
     /// How each record is stored: TTL, needed replicas, and with `republish` whether this node
     /// pins the file, that is, holds all of it and republishes it.
-    pub put: PutOptions,
+    pub(crate) put: WriteOptions,
     /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default
     /// [`DEFAULT_PARALLEL`]. Each takes up to 256 KiB of memory.
     pub parallel: usize,
@@ -39,7 +39,7 @@ pub struct PutFileOptions {
 impl Default for PutFileOptions {
     fn default() -> Self {
         Self {
-            put: PutOptions::default(),
+            put: WriteOptions::default(),
             parallel: DEFAULT_PARALLEL,
             encrypt: false,
             secret: None,
@@ -50,23 +50,24 @@ impl Default for PutFileOptions {
 }
 
 impl PutFileOptions {
-    /// Sets how each record is stored.
+    /// Sets whether the put waits for the whole replica set of each record. Default false.
     #[must_use]
-    pub fn put(self, put: PutOptions) -> Self {
-        Self { put, ..self }
+    pub fn wait_for_all(mut self, wait_for_all: bool) -> Self {
+        self.put.wait_for_all = wait_for_all;
+        self
     }
 
-    /// Sets the time to live.
+    /// Sets the TTL. Default 24 hours.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.put.ttl = ttl;
+        self.put.ttl = Some(ttl);
         self
     }
 
     /// Sets how many holders must acknowledge each record.
     #[must_use]
-    pub fn min_replicas(mut self, min_replicas: impl Into<Option<usize>>) -> Self {
-        self.put.min_replicas = min_replicas.into();
+    pub fn quorum(mut self, quorum: impl Into<Option<usize>>) -> Self {
+        self.put.quorum = quorum.into();
         self
     }
 
@@ -77,7 +78,7 @@ impl PutFileOptions {
         self
     }
 
-    /// Sets whether this node pins the file.
+    /// Sets whether this node pins the file, that is, holds all of it and republishes it.
     #[must_use]
     pub fn pin(mut self, pin: bool) -> Self {
         self.put.republish = pin;

@@ -11,7 +11,7 @@ use tokio::fs::File;
 
 pub use self::resumable::ResumableFile;
 use super::{GetFileError, Reference};
-use kad_dht::DiskSpace;
+use kad_dht::local_store::DiskSpace;
 use kad_dht::unstable::atomic_file::{self, Existing, directory_of};
 use kad_dht::unstable::private;
 

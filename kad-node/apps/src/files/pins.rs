@@ -31,8 +31,8 @@
 //! # }
 //! ```
 //!
-//! An immutable value that was put with [`PutOptions::republish`](kad_dht::PutOptions::republish) is
-//! pinned as a file without a label. [`Node::leases`](kad_dht::Node::leases) lists the other records
+//! An immutable value that was put with [`Put::republish`](kad_dht::Put::republish) is
+//! pinned as a file without a label. [`LocalStore::leases`](kad_dht::local_store::LocalStore::leases) lists the other records
 //! that the node republishes.
 
 pub(super) mod editor;
@@ -108,7 +108,7 @@ struct Upload<'a> {
     stored: StoredFile,
     /// The lease with this node's full copy.
     lease: Option<Lease<'a>>,
-    min_replicas: Option<usize>,
+    quorum: Option<usize>,
 }
 
 impl AppNode {
@@ -221,7 +221,7 @@ impl<'a> Pins<'a> {
     }
 
     /// Like [`add`](Self::add), but returns once the pin is on disk. The node downloads the file,
-    /// and retries after any failure. Until then, its [health](kad_dht::Node::health) is degraded.
+    /// and retries after any failure. Until then, its [health](kad_dht::diagnostics::Diagnostics::health) is degraded.
     ///
     /// # Errors
     /// [`PinError::LabelTooLong`], or [`PinError::Node`] if the store fails.
@@ -322,13 +322,13 @@ impl<'a> Pins<'a> {
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Upload<'a>, PinError> {
         let files = self.node.files();
-        let min_replicas = options.put.min_replicas;
+        let quorum = options.put.quorum;
         let is_encrypted = options.encrypt || options.secret.is_some();
         if let (Some(size), Some(tag), false) = (options.size, tag, is_encrypted) {
             options.size = Some(size.saturating_sub(self.largest_file(tag).await?));
         }
         if self.node.is_member() {
-            options.put.ttl = files.replica_ttl();
+            options.put.ttl = Some(files.replica_ttl());
         }
         let (stored, lease) = if self.is_local || !self.node.is_member() {
             let (stored, lease) = files.put_leased(reader, options, progress).await?;
@@ -339,7 +339,7 @@ impl<'a> Pins<'a> {
         Ok(Upload {
             stored,
             lease,
-            min_replicas,
+            quorum,
         })
     }
 
@@ -388,7 +388,7 @@ impl<'a> Pins<'a> {
             return Ok(());
         }
         for entry in entries {
-            let sent = self.node.shared().send(entry, upload.min_replicas).await;
+            let sent = self.node.shared().send(entry, upload.quorum).await;
             sent.map_err(|source| PinError::NotShared {
                 file: Box::new(upload.stored.reference()),
                 source,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kad_core::record::Slot;
 use kad_core::{Key, Kind, Rules};
-use kad_dht::DenyList;
+use kad_dht::local_store::DenyList;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::tree::{self, SizeLimits};

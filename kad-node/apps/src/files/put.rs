@@ -10,8 +10,8 @@ use futures::stream::FuturesUnordered;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::routing::ID_BYTES;
 use kad_core::{Key, NetworkKind, QueryError, UnixTime};
-use kad_dht::unstable::Environment;
-use kad_dht::{NodeError, PutOptions, ReplicaCount};
+use kad_dht::unstable::{Environment, WriteOptions};
+use kad_dht::{NodeError, ReplicaCount};
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -29,7 +29,7 @@ const RECORD_OVERHEAD: u64 = 3;
 impl<'a> Files<'a> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
-    /// Each record needs [enough replicas](PutOptions::min_replicas) within
+    /// Each record needs [enough replicas](PutFileOptions::quorum) within
     /// [`CHUNK_ATTEMPTS`](super::CHUNK_ATTEMPTS) attempts; [`StoredFile::replicas`] says whether
     /// all replicas were made. The root is stored last, and gets its time to live last, so its key
     /// always names a complete file.
@@ -99,13 +99,15 @@ impl<'a> Files<'a> {
         mut options: PutFileOptions,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<StoredFile, PutFileError> {
-        if options.put.ttl > self.node.rules().max_ttl {
+        if options.put.ttl_or_default() > self.node.rules().max_ttl {
             return Err(PutFileError::TtlTooLong);
         }
-        if self.node.network_kind() == NetworkKind::Cluster && !self.node.is_storing() {
+        if self.node.diagnostics().network_kind() == NetworkKind::Cluster
+            && !self.node.diagnostics().is_storing()
+        {
             // If the node cannot join or has stopped, the first chunk reports that.
             let _ = self.node.joined().await;
-            let _ = self.node.count_storing_nodes().await;
+            let _ = self.node.cluster().count_storing_nodes().await;
         }
         options
             .parity
@@ -179,7 +181,7 @@ pub(super) async fn store<C: ChunkStore>(
                     shortage.check(chunks, job.key).await?;
                 }
                 window
-                    .run(job.store(chunks, plan, put, options.put.ttl))
+                    .run(job.store(chunks, plan, put, options.put.ttl_or_default()))
                     .await
             });
         }
@@ -190,7 +192,10 @@ pub(super) async fn store<C: ChunkStore>(
         let is_due = is_provisional && upload.due <= tokio::time::Instant::now();
         if is_due && in_flight.is_empty() {
             upload
-                .extend_ttl(chunker.unindexed(), upload.provisional_options().ttl)
+                .extend_ttl(
+                    chunker.unindexed(),
+                    upload.provisional_options().ttl_or_default(),
+                )
                 .await?;
             continue;
         }
@@ -229,19 +234,19 @@ pub(super) async fn store<C: ChunkStore>(
     // One index node per level remains, and all their children are stored.
     for node in chunker.builder.finish() {
         let (job, stored) = Job::index(node)
-            .store(chunks, plan, put, options.put.ttl)
+            .store(chunks, plan, put, options.put.ttl_or_default())
             .await?;
         last_indexes.push(job.key);
         tally.add(stored.replicas);
         progress(file.add(&job, stored));
     }
     if is_provisional {
-        file.expires = chunks.environment().now() + options.put.ttl;
+        file.expires = chunks.environment().now() + options.put.ttl_or_default();
         tally = upload.finish(unindexed, last_indexes).await?;
         file.requests += upload.requests;
     }
     file.replicas = tally.weakest;
-    file.min_replicas = tally.min;
+    file.fewest_replicas = tally.min;
     file.mean_replicas = tally.sum as f64 / tally.records as f64;
     Ok(file)
 }
@@ -295,7 +300,7 @@ impl StoredFile {
             parity: 0,
             indexes: 0,
             replicas: ReplicaCount::default(),
-            min_replicas: 0,
+            fewest_replicas: 0,
             mean_replicas: 0.0,
             record_bytes: 0,
             stored_bytes: 0,
@@ -381,7 +386,7 @@ impl Job {
         self,
         chunks: &C,
         plan: Plan,
-        options: PutOptions,
+        options: WriteOptions,
         file_ttl: Duration,
     ) -> Result<(Self, StoredChunk), PutFileError> {
         let key = self.key;
@@ -389,7 +394,7 @@ impl Job {
             put_with_retries(chunks, self.content, &self.bytes, options, plan.retry_delay)
         };
         let stored = match put(options).await {
-            Ok(stored) if stored.stats.met_sybil_cluster && options.ttl < file_ttl => {
+            Ok(stored) if stored.stats.met_sybil_cluster && options.ttl_or_default() < file_ttl => {
                 put(options.ttl(file_ttl)).await
             }
             stored => stored,

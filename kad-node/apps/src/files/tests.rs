@@ -161,7 +161,7 @@ async fn files_of_every_tree_depth_are_stored_and_fetched() {
             (map.holds(content), map.holds(Content::Index)),
             (chunks as usize, indexes as usize)
         );
-        assert_eq!((stored.min_replicas, stored.mean_replicas), (1, 1.0));
+        assert_eq!((stored.fewest_replicas, stored.mean_replicas), (1, 1.0));
         assert_eq!(stored.requests, 2 * (chunks + indexes));
         map.calls.lock().unwrap().gets = 0;
         let (fetched, sink) = fetch(&map, stored.key).await;

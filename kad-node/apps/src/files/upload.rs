@@ -13,7 +13,8 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_core::record::ReplicaClass;
 use kad_core::replication::summary::UPLOAD_TTL;
 use kad_core::{Key, UnixTime};
-use kad_dht::{PutOptions, ReplicaCount};
+use kad_dht::ReplicaCount;
+use kad_dht::unstable::WriteOptions;
 use tokio::time::Instant;
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
@@ -27,7 +28,7 @@ const INDEXES_PER_BATCH: usize = 2;
 pub(super) struct Upload<'a, C> {
     chunks: &'a C,
     plan: Plan,
-    options: PutOptions,
+    options: WriteOptions,
     started: Instant,
     /// The keys of the stored index nodes. Those of level 1 list the chunks.
     indexes: Vec<(u8, Key)>,
@@ -64,7 +65,7 @@ impl Tally {
 }
 
 impl<'a, C: ChunkStore> Upload<'a, C> {
-    pub(super) fn new(chunks: &'a C, plan: Plan, options: PutOptions) -> Self {
+    pub(super) fn new(chunks: &'a C, plan: Plan, options: WriteOptions) -> Self {
         let started = Instant::now();
         Self {
             chunks,
@@ -79,14 +80,17 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
 
     /// Whether records get a shorter TTL at first.
     pub(super) fn is_provisional(&self) -> bool {
-        self.options.ttl > UPLOAD_TTL
+        self.options.ttl_or_default() > UPLOAD_TTL
     }
 
     /// The options for a record of the incomplete file.
-    pub(super) fn provisional_options(&self) -> PutOptions {
+    pub(super) fn provisional_options(&self) -> WriteOptions {
         let put = self.options;
         if self.is_provisional() {
-            put.ttl(put.ttl.min(UPLOAD_TTL + self.started.elapsed()))
+            put.ttl(
+                put.ttl_or_default()
+                    .min(UPLOAD_TTL + self.started.elapsed()),
+            )
         } else {
             put
         }
@@ -133,7 +137,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
         unindexed: Vec<Key>,
         last_indexes: Vec<Key>,
     ) -> Result<Tally, PutFileError> {
-        let ttl = self.options.ttl;
+        let ttl = self.options.ttl_or_default();
         let expiry = self.chunks.environment().now() + ttl;
         let mut tally = self.extend_ttl(unindexed, ttl).await?;
         for key in last_indexes {

@@ -4,8 +4,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Keypair, NodeId};
+use kad_dht::diagnostics::ApplicationProblem;
 use kad_dht::identity::{self, KeyFileError};
-use kad_dht::{ApplicationProblem, NodeAddress, NodeError, Peer};
+use kad_dht::{NodeAddress, NodeError, Peer};
 use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
 
@@ -351,6 +352,7 @@ impl Members<'_> {
         let mut sockets = Vec::from_iter(node.internals().given_external_address());
         for peer in node
             .peers()
+            .list()
             .await?
             .iter()
             .filter(|peer| !is_relayed(&peer.contact.address))

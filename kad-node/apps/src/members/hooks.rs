@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 use futures::future::BoxFuture;
 use kad_core::record::Content;
 use kad_core::{ErrorChain, QueryError, Record, RecordError, Rules, Verdict};
+use kad_dht::diagnostics::{ApplicationProblem, HealthState};
 use kad_dht::unstable::{Application, ClosedNetwork, Environment, HookFuture, StoreHooks};
-use kad_dht::{ApplicationProblem, HealthState, Node, NodeError, SpawnError};
+use kad_dht::{Node, NodeError, SpawnError};
 use kad_store::{Backend, Meta, Put, Store, StoreError};
 use tokio::sync::Mutex;
 
@@ -23,7 +24,7 @@ use super::{adoption, upkeep};
 use crate::AppNode;
 
 /// A reason why a member is not healthy; see
-/// [`Problem::downcast_ref`](kad_dht::Problem::downcast_ref).
+/// [`Problem::downcast_ref`](kad_dht::diagnostics::HealthProblem::downcast_ref).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemberProblem {

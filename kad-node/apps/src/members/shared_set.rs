@@ -24,7 +24,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use self::entry::Collection;
 use crate::AppNode;
-use kad_dht::{JoinState, NodeError, PutOptions};
+use kad_dht::NodeError;
+use kad_dht::diagnostics::JoinState;
+use kad_dht::unstable::{WriteOptions, with_options};
 
 /// The longest wait for a member if this node has compared the set before, so that a failed member
 /// delays little.
@@ -84,13 +86,12 @@ impl SharedSet<'_> {
     pub(crate) async fn send(
         self,
         entry: Record,
-        min_replicas: Option<usize>,
+        quorum: Option<usize>,
     ) -> Result<usize, NodeError> {
-        let options = PutOptions::default()
-            .replication_factor(ReplicaClass::Chunk)
-            .min_replicas(min_replicas)
-            .wait_for_all(true);
-        Ok(self.node.store(entry, options).await?.holders.len())
+        let options = WriteOptions::default().replication_factor(ReplicaClass::Chunk);
+        let put = with_options(self.node.put_record(entry), options);
+        let stored = put.quorum(quorum).wait_for_all().await?;
+        Ok(stored.holders.len())
     }
 
     /// The verified values of a collection other than those of pins.
@@ -144,7 +145,8 @@ impl SharedSet<'_> {
             .iter()
             .all(|other| membership.revocation(other.id()).is_some())
             && (!others.is_empty()
-                || self.node.join_state() == JoinState::Alone && !self.expects_members())
+                || self.node.diagnostics().join_state() == JoinState::Alone
+                    && !self.expects_members())
     }
 
     /// Fetches the new entries of the members that answer, which takes one round trip if there are
@@ -209,7 +211,7 @@ impl SharedSet<'_> {
 
     /// Up to k contacts whose last request did not fail, the closest first.
     async fn answering(self) -> Result<Vec<Contact<NodeAddress>>, NodeError> {
-        let mut peers = self.node.peers().await?;
+        let mut peers = self.node.peers().list().await?;
         peers.retain(|peer| peer.failures == 0);
         peers.sort_unstable_by_key(|peer| peer.contact.id.distance(self.node.id().to_key()));
         Ok(peers

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use kad_dht::{Contact, NodeError, PathReport};
+use kad_dht::net::PathReport;
+use kad_dht::{Contact, NodeError};
 use kad_net::quic::NodeAddress;
 use tokio::time::timeout;
 
@@ -88,10 +89,16 @@ impl Members<'_> {
         if id == node.id() {
             status.version = Some(env!("CARGO_PKG_VERSION").to_owned());
             status.free_bytes = node
+                .diagnostics()
                 .is_storing()
                 .then(|| node.internals().storage().stats().free_bytes);
         } else if !status.is_revoked {
-            let mut contacts = node.peers().await?.into_iter().map(|peer| peer.contact);
+            let mut contacts = node
+                .peers()
+                .list()
+                .await?
+                .into_iter()
+                .map(|peer| peer.contact);
             let contact = contacts.find(|contact| contact.id == id);
             let _ = timeout(ANSWER_TIMEOUT, self.measure(contact, &mut status)).await;
             status.version = self
@@ -115,8 +122,8 @@ impl Members<'_> {
         };
         status.rtt = Some(node.ping(contact.clone()).await.ok()?.rtt);
         status.is_online = true;
-        status.path = node.path_to(id);
-        status.free_bytes = Some(node.space(contact).await.ok()?.free);
+        status.path = node.peers().path_to(id);
+        status.free_bytes = Some(node.diagnostics().space(contact).await.ok()?.free);
         Some(())
     }
 }

@@ -109,14 +109,18 @@ pub(super) async fn load(node: &AppNode, membership: &Membership) -> Result<Entr
 /// this node. A member without peers also dials the addresses of its join file, where a new server
 /// may have replaced a lost server.
 async fn dial(node: &AppNode, file: &JoinFile, entries: &watch::Sender<Entries>) {
-    let mut online = node.peers().await.unwrap_or_default();
+    let mut online = node.peers().list().await.unwrap_or_default();
     online.retain(|peer| peer.failures == 0);
     let mut targets = if online.is_empty() {
         file.bootstrap.clone()
     } else {
         Vec::new()
     };
-    let is_relayed = |id| node.path_to(id).is_some_and(|path| path.relay.is_some());
+    let is_relayed = |id| {
+        node.peers()
+            .path_to(id)
+            .is_some_and(|path| path.relay.is_some())
+    };
     let mut direct = online;
     direct.retain(|peer| !is_relayed(peer.contact.id));
     let lacks_path = |id| id != node.id() && direct.iter().all(|peer| peer.contact.id != id);

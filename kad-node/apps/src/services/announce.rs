@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use kad_core::ErrorChain;
-use kad_dht::PutOptions;
 use tokio::time::{sleep, timeout};
 
 use super::address::ServiceName;
@@ -24,9 +23,8 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 /// Never returns.
 pub(super) async fn repeatedly(node: AppNode, name: ServiceName) {
     let ttl = TTL.min(node.rules().max_ttl);
-    let options = PutOptions::default().ttl(ttl);
     loop {
-        let pause = match node.provide(node.keypair(), name.key(), &[], options).await {
+        let pause = match node.providers().announce(name.key()).ttl(ttl).await {
             Ok(_) => ttl / 2,
             Err(error) => {
                 tracing::debug!(service = %name, error = %ErrorChain(&error), "a service could not be announced");
@@ -39,9 +37,5 @@ pub(super) async fn repeatedly(node: AppNode, name: ServiceName) {
 
 pub(super) async fn withdraw(node: &AppNode, name: &ServiceName) {
     // After a failure, the announcement expires.
-    let _ = timeout(
-        WITHDRAW_TIMEOUT,
-        node.stop_providing(node.keypair(), name.key()),
-    )
-    .await;
+    let _ = timeout(WITHDRAW_TIMEOUT, node.providers().withdraw(name.key())).await;
 }

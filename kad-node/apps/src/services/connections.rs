@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::NodeId;
-use kad_dht::ConnectError;
+use kad_dht::net::ConnectError;
 use kad_net::quic::{self, Admission, Connection, Listener, Protocol};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};

@@ -1,6 +1,7 @@
 //! Errors of services and tunnels.
 
-use kad_dht::{ConnectError, NodeError};
+use kad_dht::NodeError;
+use kad_dht::net::ConnectError;
 use kad_net::quic;
 
 use super::address::{ParseError, ServiceName};

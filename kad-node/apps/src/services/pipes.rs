@@ -72,7 +72,7 @@ impl Services<'_> {
         let started = Instant::now();
         let mut lookup_time = None;
         if !self.node.is_member() {
-            retry_while_starting(|| self.node.peer_record(peer)).await?;
+            retry_while_starting(|| self.node.peers().peer_record(peer)).await?;
             lookup_time = Some(started.elapsed());
         }
         let mut tunnel = open_remote(&dial(self.node, peer, protocol).await?).await?;

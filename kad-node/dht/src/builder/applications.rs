@@ -6,9 +6,10 @@ use kad_core::{Keypair, NetworkId, NetworkKind, Parameters};
 use kad_net::admission::Gate;
 
 use super::Builder;
+use crate::net::Scope;
 use crate::node::Applications;
 use crate::node::hooks::Application;
-use crate::{ModePolicy, Peer, Scope, SpawnError};
+use crate::{ModePolicy, Peer, SpawnError};
 
 /// The applications of one node, as [`attach`](crate::unstable::attach) creates them.
 pub struct Attachment {

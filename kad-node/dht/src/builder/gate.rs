@@ -16,7 +16,7 @@ const STANDALONE_CONTEXT: &str = "nautilus-kad 2026-12 standalone node";
 
 impl Builder {
     /// What this node presents to its peers, such as a version, a role or a proof of stake: at most
-    /// [`MAX_METADATA`](crate::MAX_METADATA) bytes, 4 KiB. Default none.
+    /// [`MAX_METADATA`](crate::peers::MAX_METADATA) bytes, 4 KiB. Default none.
     ///
     /// A node with metadata, even if it is empty, or with a [rule](Self::admit_peers) learns the
     /// metadata of each peer that it contacts. [`Node::peers`](crate::Node::peers) and the results of
@@ -37,15 +37,16 @@ impl Builder {
     }
 
     /// Decides which peers this node admits, by their proven id, their address and their
-    /// [metadata](Self::metadata). Default: all peers that are not [banned](crate::Node::ban).
+    /// [metadata](Self::metadata). Default: all peers that are not [banned](crate::peers::Peers::ban).
     ///
     /// The verdict also applies to relays and to the connections of applications. It holds until
-    /// [`Node::recheck_peers`](crate::Node::recheck_peers). A peer that is admitted as a client is
+    /// [`Peers::recheck`](crate::peers::Peers::recheck). A peer that is admitted as a client is
     /// not notified, and should run in [client mode](Self::mode).
     ///
     /// ```
     /// # use kad_dht as kad_node;
-    /// use kad_node::{Access, Applicant, Node};
+    /// use kad_node::peers::{Access, Applicant};
+    /// use kad_node::Node;
     ///
     /// let builder = Node::builder().metadata("v2").admit_peers(|peer: Applicant| async move {
     ///     match &peer.metadata[..] {

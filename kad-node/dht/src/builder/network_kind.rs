@@ -8,7 +8,8 @@ use kad_core::wire::FIRST_USER_PORT;
 
 use super::bootstrap::{BootstrapAddresses, is_public};
 use super::{Builder, DEFAULT_LISTEN, DEFAULT_NETWORK, Mdns};
-use crate::{ModePolicy, Scope, SpawnError};
+use crate::net::Scope;
+use crate::{ModePolicy, SpawnError};
 
 impl Builder {
     /// Whether the user has named the network, or given an address in it.

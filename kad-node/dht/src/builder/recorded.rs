@@ -6,8 +6,9 @@ use std::io;
 use kad_core::NetworkKind;
 use serde::{Deserialize, Serialize};
 
+use crate::SpawnError;
+use crate::local_store::{DiskSpace, StoreError};
 use crate::storage::saved_state::{Document, SavedState};
-use crate::{DiskSpace, SpawnError, StoreError};
 
 /// The default limit of the store in an open network, in bytes.
 const OPEN_MAX_STORAGE: u64 = 5_000_000_000;

@@ -82,6 +82,7 @@ impl BucketStats {
 
 /// The shortest round-trip time to each node, without dialling.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
 pub struct Latency {
     /// Microseconds in ascending order.
     sorted: Vec<u32>,

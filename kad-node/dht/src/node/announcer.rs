@@ -14,10 +14,11 @@ use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::sleep;
 
+use crate::NodeError;
 use crate::connectivity::backoff::Backoff;
 use crate::node::write::MAX_BUFFERED;
-use crate::node::{Node, PutOptions, Stored};
-use crate::{BatchReport, KeyOutcome, NodeError};
+use crate::node::{Node, Stored, WriteOptions};
+use crate::operations::{BatchReport, KeyOutcome};
 
 /// Versions of one announcement that are tried. The third attempt covers holders that report
 /// different versions.
@@ -74,7 +75,7 @@ impl<'a> Announcer<'a> {
     pub(crate) async fn announce(
         &self,
         key: Key,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<Stored, NodeError> {
         let _guard = self.node.begin_write(self.slot(key)).await?;
         let mut stored = self.node.publish(&self.record(key, 0)?, options).await;
@@ -96,7 +97,7 @@ impl<'a> Announcer<'a> {
     pub(crate) async fn announce_many(
         &self,
         mut keys: impl Iterator<Item = Key> + Send,
-        options: PutOptions,
+        options: WriteOptions,
         mut done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         options.check()?;
@@ -295,7 +296,7 @@ impl Node {
         };
         // A concurrent write of many announcements has the clock as its version, and so wins.
         let record = announcer.sign(slot.key, stored.raw.version().saturating_add(1))?;
-        let options = PutOptions::default().republish(true).min_replicas(1);
+        let options = WriteOptions::default().republish(true).quorum(1);
         self.publish(&record, options).await.map(drop)
     }
 }

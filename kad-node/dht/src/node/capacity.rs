@@ -4,7 +4,7 @@
 use kad_core::record::ReplicaClass;
 use kad_core::{NetworkKind, QueryError};
 
-use super::{Node, PutOptions};
+use super::{Node, WriteOptions};
 use crate::NodeError;
 
 impl Node {
@@ -13,11 +13,11 @@ impl Node {
     pub(crate) async fn capacity(
         &self,
         replicas: ReplicaClass,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Option<u64> {
         let config = &self.inner.config;
         let _ = self.joined().await;
-        if self.contacts().await.ok()?.len() >= config.k {
+        if self.peers().contacts().await.ok()?.len() >= config.k {
             return None;
         }
         let mut free = Vec::new();
@@ -42,13 +42,11 @@ impl Node {
             .max(free.len())
             .min(config.replicas(replicas))
             .min(config.replicas(options.replication_factor));
-        let needed = options
-            .min_replicas
-            .unwrap_or_else(|| match self.network_kind() {
-                NetworkKind::Cluster | NetworkKind::Private => replication_factor / 2 + 1,
-                // Full nodes do not count as storing nodes.
-                NetworkKind::Open => 1,
-            });
+        let needed = options.quorum.unwrap_or_else(|| match self.network_kind() {
+            NetworkKind::Cluster | NetworkKind::Private => replication_factor / 2 + 1,
+            // Full nodes do not count as storing nodes.
+            NetworkKind::Open => 1,
+        });
         (free.len() >= needed).then(|| capacity(free, config.replicas(replicas), needed))
     }
 }

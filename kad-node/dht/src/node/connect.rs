@@ -22,7 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast::error::RecvError, watch};
 use tokio::time::{Instant, timeout};
 
-use super::{Inner, Node, Provider};
+use super::{Inner, Node, Peers, Provider};
 use crate::error::NodeError;
 use crate::peer::MdnsAddresses;
 
@@ -209,15 +209,19 @@ impl PeerRecordCache {
     }
 }
 
-impl Node {
-    /// The path that requests to a peer take, with its current round-trip time. `None` without a
-    /// QUIC connection, and in a closed network if the path has fallen silent, which takes up to
-    /// 9 s to detect. It sends nothing.
-    #[must_use]
-    pub fn path_to(&self, peer: NodeId) -> Option<PathReport> {
-        self.inner.quic.as_ref()?.path_to(&peer)
+impl Peers<'_> {
+    /// The peer record of a peer, at most a minute old. [`connect`](Node::connect) reads it by
+    /// itself; call this before to measure the time of the lookup.
+    ///
+    /// # Errors
+    /// [`ConnectError::NotFound`] if no record of this peer is found, [`ConnectError::Stopped`] if
+    /// its record says that it has stopped.
+    pub async fn peer_record(self, peer: NodeId) -> Result<PeerRecord<NodeAddress>, ConnectError> {
+        Ok(self.node.resolve(peer).await?.peer_record)
     }
+}
 
+impl Node {
     /// A peer that has answered its last request: from the routing table, or from its connection.
     pub(super) async fn known_contact(
         &self,
@@ -228,7 +232,10 @@ impl Node {
             known.map(|entry| entry.contact.clone())
         });
         let connected = || {
-            let path = self.path_to(id).filter(|path| path.relay.is_none())?;
+            let path = self
+                .peers()
+                .path_to(id)
+                .filter(|path| path.relay.is_none())?;
             Some(Contact::new(id, NodeAddress::new(&[path.remote?])?))
         };
         Ok(in_table.await?.or_else(connected))
@@ -289,7 +296,7 @@ impl Node {
         let mut lookup = std::pin::pin!(self.resolve(peer));
         let mut ping = std::pin::pin!(self.ping_first_address(peer, address));
         // A connected peer has answered lately, so it will most likely need no lookup.
-        let early = match self.path_to(peer) {
+        let early = match self.peers().path_to(peer) {
             Some(_) => timeout(PING_HEAD_START, &mut ping).await.ok(),
             None => None,
         };
@@ -349,16 +356,6 @@ impl Node {
             ));
         }
         Ok(connection)
-    }
-
-    /// The peer record of a peer, at most a minute old. [`connect`](Self::connect) reads it by
-    /// itself; call this before to measure the time of the lookup.
-    ///
-    /// # Errors
-    /// [`ConnectError::NotFound`] if no record of this peer is found, [`ConnectError::Stopped`] if
-    /// its record says that it has stopped.
-    pub async fn peer_record(&self, peer: NodeId) -> Result<PeerRecord<NodeAddress>, ConnectError> {
-        Ok(self.resolve(peer).await?.peer_record)
     }
 
     /// Accepts the connections that peers open for this protocol, until the listener is dropped.

@@ -7,7 +7,7 @@ use kad_core::replication::summary::Prefix;
 use kad_core::{Command, Key, QueryError, UnixTime, outcome};
 
 use super::many::PARALLEL_REGIONS;
-use super::{Node, PutOptions, ReplicaCount};
+use super::{Node, ReplicaCount, WriteOptions};
 use crate::NodeError;
 
 /// The result of a TTL extension.
@@ -27,7 +27,7 @@ impl Node {
         mut keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<Extended, NodeError> {
         keys.sort_unstable();
         keys.dedup();
@@ -55,7 +55,7 @@ impl Node {
         mut keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Extended {
         let mut extended = Extended::default();
         while !keys.is_empty() {
@@ -85,7 +85,7 @@ impl Node {
                     Err(QueryError::Unanswered.into())
                 } else {
                     self.count_replicas(&placement.stored, replicas, options)
-                        .check(options.min_replicas)
+                        .check(options.quorum)
                 };
                 extended.outcomes.push((key, outcome));
             }

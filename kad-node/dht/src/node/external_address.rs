@@ -25,7 +25,7 @@ impl Node {
         if let Some(given) = self.inner.external_address {
             return NodeAddress::new(&[given]);
         }
-        let contacts = self.contacts().await.unwrap_or_default();
+        let contacts = self.peers().contacts().await.unwrap_or_default();
         // Choose them from the whole table, so that no single part of the id space decides.
         let step = contacts.len().div_ceil(OBSERVERS).max(1);
         let asked = contacts.into_iter().step_by(step);

@@ -15,8 +15,9 @@ use kad_store::StoreError;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
-use super::Node;
-use crate::{JoinError, JoinState, NodeError};
+use super::{Diagnostics, Node};
+use crate::diagnostics::JoinState;
+use crate::{JoinError, NodeError};
 
 /// A repair that takes longer is probably transferring records, and the check reports its progress.
 const QUICK_REPAIR: Duration = Duration::from_secs(3);
@@ -24,12 +25,12 @@ const QUICK_REPAIR: Duration = Duration::from_secs(3);
 /// The longest wait for a node to join, and for a comparison that has found no difference yet.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The result of [`Node::health`].
+/// The result of [`Diagnostics::health`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {
     /// What is wrong, the gravest first; empty if the node is healthy.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<HealthProblem>,
     /// The records that lack replicas: all records of this node in a cluster, and a
     /// sample of its leases in an open network.
     pub census: ReplicaCensus,
@@ -51,13 +52,13 @@ pub enum HealthState {
 /// A reason why a node is not healthy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Problem {
+pub enum HealthProblem {
     /// The store fails with this error.
     StoreFails(String),
 
     /// The node has no peers, because joining failed.
     NotJoined(JoinError),
-    /// The node is [leaving](Node::leave).
+    /// The node is [leaving](crate::cluster::Cluster::leave).
     Leaving,
     /// This number of records is at no other node.
     OneReplica(u64),
@@ -118,7 +119,7 @@ impl PartialEq for ApplicationProblem {
 
 impl Eq for ApplicationProblem {}
 
-impl Problem {
+impl HealthProblem {
     /// The problem of an application, if it has the type `T`.
     #[must_use]
     pub fn downcast_ref<T: Error + 'static>(&self) -> Option<&T> {
@@ -131,7 +132,7 @@ impl Problem {
 
 impl Health {
     /// The result of a check that a problem has ended early.
-    fn of_problem(problem: Problem) -> Self {
+    fn of_problem(problem: HealthProblem) -> Self {
         Self {
             problems: vec![problem],
             census: ReplicaCensus::default(),
@@ -144,8 +145,10 @@ impl Health {
     pub fn state(&self) -> HealthState {
         match self.problems.first() {
             None => HealthState::Healthy,
-            Some(Problem::StoreFails(_) | Problem::NotJoined(_)) => HealthState::Unhealthy,
-            Some(Problem::Application(problem)) => problem.state,
+            Some(HealthProblem::StoreFails(_) | HealthProblem::NotJoined(_)) => {
+                HealthState::Unhealthy
+            }
+            Some(HealthProblem::Application(problem)) => problem.state,
             Some(_) => HealthState::Degraded,
         }
     }
@@ -161,7 +164,7 @@ impl fmt::Display for HealthState {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for HealthProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::StoreFails(error) => write!(f, "the store fails: {error}"),
@@ -199,13 +202,13 @@ impl fmt::Display for Problem {
     }
 }
 
-impl Node {
+impl Diagnostics<'_> {
     /// Compares the records of this node with those of the other holders now, and starts to repair
     /// what is missing.
     ///
     /// The node is healthy if its records have their replicas on nodes that answer, two at
     /// least, and nothing is left to fetch. A full node is replaced by the next one, and an
-    /// unreachable one counts until it is [forgotten](Self::forget). In an open network the verdict
+    /// unreachable one counts until it is [forgotten](super::Cluster::forget). In an open network the verdict
     /// covers what is left to fetch, and the node's leased records in up to 16 regions of the key
     /// space.
     ///
@@ -222,32 +225,33 @@ impl Node {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the repair.
-    pub async fn health(&self) -> Result<Health, NodeError> {
+    pub async fn health(self) -> Result<Health, NodeError> {
         // The other checks would wait for the store.
-        if self.inner.storage.is_unresponsive()
-            && let Some(error) = self.store_error()
+        if self.node.inner.storage.is_unresponsive()
+            && let Some(error) = self.node.local_store().error()
         {
-            return Ok(Health::of_problem(Problem::StoreFails(
+            return Ok(Health::of_problem(HealthProblem::StoreFails(
                 ErrorChain(&error).to_string(),
             )));
         }
-        let has_joined = timeout(CHECK_TIMEOUT, self.joined()).await.is_ok();
+        let has_joined = timeout(CHECK_TIMEOUT, self.node.joined()).await.is_ok();
         // The other checks may find the cause of this problem or error.
         let mut last_resort = Ok(None);
-        for application in &self.inner.applications {
-            match application.before_health_check(self).await {
+        for application in &self.node.inner.applications {
+            match application.before_health_check(self.node).await {
                 Ok(Some(problem)) if problem.state == HealthState::Unhealthy => {
-                    return Ok(Health::of_problem(Problem::Application(problem)));
+                    return Ok(Health::of_problem(HealthProblem::Application(problem)));
                 }
                 result if matches!(last_resort, Ok(None)) => last_resort = result,
                 _ => {}
             }
         }
-        let postponed = self.inner.policy.postponed();
+        let postponed = self.node.inner.policy.postponed();
         // A comparison takes these records for present.
-        let lost = self.inner.storage.stats().lost;
+        let lost = self.node.inner.storage.stats().lost;
         let (census, is_complete) = self.compare().await?;
         let (stats, unreachable, absent, is_leaving) = self
+            .node
             .inner
             .engine
             .inspect(|machine| {
@@ -257,33 +261,33 @@ impl Node {
             })
             .await?;
         // If this node has stopped storing, it may itself be the machine that its peers miss.
-        let unmet = if self.is_storing() && !is_leaving {
+        let unmet = if self.node.is_storing() && !is_leaving {
             absent.saturating_sub(unreachable.len()) as u64
         } else {
             0
         };
-        let storage = self.inner.storage.stats();
+        let storage = self.node.inner.storage.stats();
         // The next nodes replace a full one. None replaces a node that refuses records because of a
         // peer's quota.
         let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
         let left_to_fetch = lost + if is_full { 0 } else { stats.left_to_fetch };
 
         let store_fails =
-            |error: Arc<StoreError>| Problem::StoreFails(ErrorChain(&error).to_string());
-        let mut problems = Vec::from_iter(self.store_error().map(store_fails));
+            |error: Arc<StoreError>| HealthProblem::StoreFails(ErrorChain(&error).to_string());
+        let mut problems = Vec::from_iter(self.node.local_store().error().map(store_fails));
         // A server whose other machines are down or have left still serves its data.
         let had_peers = !unreachable.is_empty() || stats.contacts_added > 0 || storage.records > 0;
-        let is_cut_off = stats.contacts == 0 && (self.is_client() || !had_peers);
-        if is_cut_off && let JoinState::Failed(error) = self.join_state() {
-            problems.push(Problem::NotJoined(error));
+        let is_cut_off = stats.contacts == 0 && (self.node.is_client() || !had_peers);
+        if is_cut_off && let JoinState::Failed(error) = self.node.join_state() {
+            problems.push(HealthProblem::NotJoined(error));
         }
-        problems.extend(is_leaving.then_some(Problem::Leaving));
+        problems.extend(is_leaving.then_some(HealthProblem::Leaving));
         let unless_zero =
-            |count: u64, problem: fn(u64) -> Problem| (count > 0).then(|| problem(count));
-        problems.extend(unless_zero(census.only_here, Problem::OneReplica));
+            |count: u64, problem: fn(u64) -> HealthProblem| (count > 0).then(|| problem(count));
+        problems.extend(unless_zero(census.only_here, HealthProblem::OneReplica));
         problems.extend(unless_zero(
             census.under_replicated - census.only_here,
-            Problem::UnderReplicated,
+            HealthProblem::UnderReplicated,
         ));
         let is_alone = stats.contacts == 0 && !self.is_standalone();
         let has_later_problem = left_to_fetch > 0
@@ -291,28 +295,28 @@ impl Node {
             || unmet > 0
             || is_alone
             || !matches!(last_resort, Ok(None));
-        for application in &self.inner.applications {
+        for application in &self.node.inner.applications {
             let is_degraded = has_later_problem || !problems.is_empty();
-            match application.check_health(self, is_degraded).await {
-                Ok(found) => problems.extend(found.into_iter().map(Problem::Application)),
+            match application.check_health(self.node, is_degraded).await {
+                Ok(found) => problems.extend(found.into_iter().map(HealthProblem::Application)),
                 Err(NodeError::Store(error)) => problems.insert(0, store_fails(error)),
                 Err(error) => return Err(error),
             }
         }
-        problems.extend(unless_zero(left_to_fetch, Problem::Fetching));
+        problems.extend(unless_zero(left_to_fetch, HealthProblem::Fetching));
         if postponed.has_changed().unwrap_or_default() {
-            problems.push(Problem::Postponed);
+            problems.push(HealthProblem::Postponed);
         }
-        problems.extend(unreachable.into_iter().map(Problem::Unreachable));
-        problems.extend(unless_zero(unmet, Problem::Unmet));
+        problems.extend(unreachable.into_iter().map(HealthProblem::Unreachable));
+        problems.extend(unless_zero(unmet, HealthProblem::Unmet));
         if problems.is_empty() && is_alone {
-            problems.push(Problem::Alone);
+            problems.push(HealthProblem::Alone);
         }
         if problems.is_empty() {
-            problems.extend(last_resort?.map(Problem::Application));
+            problems.extend(last_resort?.map(HealthProblem::Application));
         }
         if problems.is_empty() && !(is_complete && has_joined) {
-            problems.push(Problem::Incomplete);
+            problems.push(HealthProblem::Incomplete);
         }
         Ok(Health {
             problems,
@@ -326,33 +330,24 @@ impl Node {
     /// # Errors
     /// [`NodeError::Query`] with [`QueryError::Incomplete`] if the store fails;
     /// [`NodeError::Stopped`].
-    pub async fn replicas(&self) -> Result<ReplicaCensus, NodeError> {
-        self.count(false).await
-    }
-
-    pub(crate) async fn count(&self, leased_only: bool) -> Result<ReplicaCensus, NodeError> {
-        Ok(self
-            .inner
-            .engine
-            .ask(Command::CountReplicas { leased_only })
-            .await?
-            .0)
+    pub async fn replicas(self) -> Result<ReplicaCensus, NodeError> {
+        self.node.count(false).await
     }
 
     /// Runs a repair. Returns what is missing, and whether the repair has ended without a failure.
     /// The counts of a repair are exact, because it knows which peers refuse a record.
-    async fn compare(&self) -> Result<(ReplicaCensus, bool), NodeError> {
+    async fn compare(self) -> Result<(ReplicaCensus, bool), NodeError> {
         // Without peers, every record has one replica, in any kind of network.
         let is_open =
-            self.network_kind() == NetworkKind::Open && self.stats().await?.core.contacts > 0;
-        let mut repair = pin!(self.repair());
+            self.node.network_kind() == NetworkKind::Open && self.stats().await?.core.contacts > 0;
+        let mut repair = pin!(self.node.repair());
         let mut repaired = timeout(QUICK_REPAIR, &mut repair).await.ok().transpose()?;
         let counted = match repaired
             .and_then(|repaired| repaired.census)
             .filter(|_| !is_open)
         {
             Some(census) => census,
-            None => match self.count(is_open).await {
+            None => match self.node.count(is_open).await {
                 Err(NodeError::Query(QueryError::Incomplete)) => {
                     return Ok((ReplicaCensus::default(), false));
                 }
@@ -376,6 +371,17 @@ impl Node {
             census.unwrap_or(counted),
             repaired.is_some_and(|repaired| repaired.is_complete),
         ))
+    }
+}
+
+impl Node {
+    pub(crate) async fn count(&self, leased_only: bool) -> Result<ReplicaCensus, NodeError> {
+        Ok(self
+            .inner
+            .engine
+            .ask(Command::CountReplicas { leased_only })
+            .await?
+            .0)
     }
 
     /// Waits for the end of a repair that begins after this call.

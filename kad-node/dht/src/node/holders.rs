@@ -233,10 +233,11 @@ impl<'a> HolderCounter<'a> {
 
     /// Counts with FIND_VALUE, which each implementation answers after reading its replica.
     async fn look_up(&self, tally: &mut Tally) -> Result<(), NodeError> {
-        let found = match Box::pin(self.node.holders(tally.key, Kind::Immutable)).await {
-            Err(NodeError::Query(_) | NodeError::Denied(_)) => return Ok(()),
-            found => found?,
-        };
+        let found =
+            match Box::pin(self.node.diagnostics().holders(tally.key, Kind::Immutable)).await {
+                Err(NodeError::Query(_) | NodeError::Denied(_)) => return Ok(()),
+                found => found?,
+            };
         let ids = found.iter().map(|holder| {
             let contact = holder.contact.as_ref();
             contact.map_or_else(|| self.node.id(), |contact| contact.id)

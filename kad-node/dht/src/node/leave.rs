@@ -1,4 +1,4 @@
-//! Takes a machine out of its network: [`Node::leave`] on a machine that works, [`Node::forget`]
+//! Takes a machine out of its network: [`Cluster::leave`] on a machine that works, [`Cluster::forget`]
 //! for one that is gone.
 
 use std::collections::BTreeMap;
@@ -11,12 +11,12 @@ use kad_core::protocol::Space;
 use kad_core::record::ReplicaClass;
 use kad_core::replication::StoringNode;
 use kad_core::replication::summary::EXPIRING_TTL;
-use kad_core::{Command, Contact, Input, Key, Kind, NodeId, QueryError, UnixTime};
+use kad_core::{Command, Input, Key, Kind, NetworkKind, NodeId, QueryError, UnixTime};
 use kad_net::quic::NodeAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::holders::{HolderCount, HolderCounter};
-use super::{Node, PutOptions};
+use super::{Node, WriteOptions};
 use crate::NodeError;
 use crate::engine::holdings::Check;
 
@@ -38,7 +38,7 @@ const MAX_EXTENDED_KEYS: usize = 1 << 18;
 /// Expiries are rounded up to 10 min, so that values with similar expiries are extended together.
 const EXPIRY_STEP_SECS: u64 = 600;
 
-/// The progress of [`Node::leave`].
+/// The progress of [`Cluster::leave`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaveProgress {
@@ -83,7 +83,7 @@ pub enum LeaveError {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForgetError {
-    /// The id is not one of the [`storing_nodes`](Node::storing_nodes).
+    /// The id is not one of the [`storing_nodes`](Cluster::storing_nodes).
     #[error("{0} is not one of the storing nodes that this node counts")]
     Unknown(NodeId),
     /// The node answers, and would count again immediately.
@@ -107,9 +107,24 @@ impl Drop for ResumeOnDrop<'_> {
     }
 }
 
+/// The set of storing nodes, as returned by [`Node::cluster`]. Only a cluster keeps such a set, but
+/// a node can [`leave`](Self::leave) any kind of network.
+#[derive(Debug, Clone, Copy)]
+pub struct Cluster<'a> {
+    node: &'a Node,
+}
+
 impl Node {
+    /// Lists the storing nodes, and takes this node or a lost node out of the network.
+    #[must_use]
+    pub const fn cluster(&self) -> Cluster<'_> {
+        Cluster { node: self }
+    }
+}
+
+impl Cluster<'_> {
     /// Hands all records over to the other nodes, which then no longer count this one. Call
-    /// [`shutdown`](Self::shutdown) next; until then the node serves reads, takes no records, and
+    /// [`shutdown`](Node::shutdown) next; until then the node serves reads, takes no records, and
     /// counts as no holder.
     ///
     /// Among trusted nodes, the other holders first read their replicas of this node's values, and
@@ -125,31 +140,33 @@ impl Node {
     /// # Cancel safety
     /// Dropping the future makes the node store records again. Replicas that were sent stay.
     pub async fn leave(
-        &self,
+        self,
         mut progress: impl FnMut(LeaveProgress) + Send,
     ) -> Result<ReplicaCensus, LeaveError> {
         // A node that is still joining does not know its peers yet. Without peers, the count below
         // decides.
-        let _ = self.joined().await;
-        let pushed_before = self.stats().await?.core.records_pushed;
-        let mut resume = ResumeOnDrop(Some(self));
-        self.inner
+        let _ = self.node.joined().await;
+        let pushed_before = self.node.diagnostics().stats().await?.core.records_pushed;
+        let mut resume = ResumeOnDrop(Some(self.node));
+        self.node
+            .inner
             .engine
             .feed(Input::SetLeaving { is_leaving: true })
             .await?;
         let mut verified = 0;
-        if self.network_kind().is_trusted() {
+        if self.node.network_kind().is_trusted() {
             verified = self.verify_other_replicas(&mut progress).await?;
         }
-        let before = self.replicas().await?;
+        let before = self.node.diagnostics().replicas().await?;
         self.check_space_for(before.only_here).await?;
 
         let total = before.under_replicated;
         let mut idle_attempts = 0;
         let mut census = loop {
-            let mut repair = pin!(self.repair());
+            let mut repair = pin!(self.node.repair());
             let repaired = loop {
-                let sent = self.stats().await?.core.records_pushed - pushed_before;
+                let sent =
+                    self.node.diagnostics().stats().await?.core.records_pushed - pushed_before;
                 progress(LeaveProgress {
                     verified,
                     sent,
@@ -173,11 +190,11 @@ impl Node {
             }
         };
         self.hand_over_ttls(census).await?;
-        for application in &self.inner.applications {
-            application.before_leave(self).await?;
+        for application in &self.node.inner.applications {
+            application.before_leave(self.node).await?;
         }
-        census.sent = self.stats().await?.core.records_pushed - pushed_before;
-        self.notify_gone(self.id()).await?;
+        census.sent = self.node.diagnostics().stats().await?.core.records_pushed - pushed_before;
+        self.notify_gone(self.node.id()).await?;
         resume.0 = None;
         Ok(census)
     }
@@ -187,23 +204,75 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
-    pub async fn leave_now(&self) -> Result<usize, NodeError> {
+    pub async fn leave_now(self) -> Result<usize, NodeError> {
         let leaving = Input::SetLeaving { is_leaving: true };
-        self.inner.engine.feed(leaving).await?;
-        self.notify_gone(self.id()).await
+        self.node.inner.engine.feed(leaving).await?;
+        self.notify_gone(self.node.id()).await
+    }
+
+    /// Stops counting a machine that is gone for good, here and on the other machines that answer.
+    /// Returns the number of these. Puts then want one replica fewer, and the
+    /// [`health`](super::Diagnostics::health) no longer waits for the machine. If it returns, it counts again.
+    ///
+    /// # Errors
+    /// [`ForgetError::Unknown`], [`ForgetError::Answers`], or [`NodeError::Stopped`].
+    ///
+    /// # Cancel safety
+    /// Some machines may not have been notified; call it on these.
+    pub async fn forget(self, id: NodeId) -> Result<usize, ForgetError> {
+        let mut nodes = self.storing_nodes().await?.into_iter();
+        let node = nodes
+            .find(|node| node.contact.id == id)
+            .ok_or(ForgetError::Unknown(id))?;
+        if self.node.ping(node.contact).await.is_ok() {
+            return Err(ForgetError::Answers(id));
+        }
+        self.node.inner.engine.feed(Input::Forget { id }).await?;
+        Ok(self.notify_gone(id).await?)
+    }
+
+    /// The other machines that count as storing nodes, whether they answer or not; empty in an open
+    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget), or
+    /// until another node answers at its address.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn storing_nodes(self) -> Result<Vec<StoringNode<NodeAddress>>, NodeError> {
+        self.node
+            .inner
+            .engine
+            .inspect(|machine| machine.storing_nodes().to_vec())
+            .await
+    }
+
+    /// Asks the k closest contacts how many storing nodes they count. In a cluster, a
+    /// client that has just started should call this before it writes: it knows only the nodes that
+    /// answer, and would want too few replicas while machines are down. The put of a file calls it
+    /// by itself. Contacts that fail are ignored. Does nothing in the other kinds of network.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn count_storing_nodes(self) -> Result<(), NodeError> {
+        if self.node.network_kind() == NetworkKind::Cluster {
+            self.node.survey().await?;
+        }
+        Ok(())
     }
 
     /// Lets the other holders read their replicas of this node's values, so that the census counts
     /// no damaged replica. Returns the number of values.
     async fn verify_other_replicas(
-        &self,
+        self,
         progress: &mut (impl FnMut(LeaveProgress) + Send),
     ) -> Result<u64, NodeError> {
-        let counter = HolderCounter::new(self, Check::Read, 1).without(self.id());
+        let counter = HolderCounter::new(self.node, Check::Read, 1).without(self.node.id());
         let mut verified = 0;
         let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
         while let Some(page) = scan {
-            let (entries, next) = self.read_store(move |reader| reader.entries(&page)).await?;
+            let (entries, next) = self
+                .node
+                .read_store(move |reader| reader.entries(&page))
+                .await?;
             let mut keys = Vec::new();
             for (slot, entry) in entries {
                 if slot.kind == Kind::Immutable && entry.replicas != ReplicaClass::Shared {
@@ -231,19 +300,21 @@ impl Node {
     /// Extends each value at its holders until its expiry here. A holder that has missed a TTL
     /// extension lists the same mark until shortly before its replica expires, so the census has
     /// not found it.
-    async fn hand_over_ttls(&self, mut census: ReplicaCensus) -> Result<(), LeaveError> {
-        let options = PutOptions {
-            min_replicas: Some(1),
-            ..PutOptions::default()
+    async fn hand_over_ttls(self, mut census: ReplicaCensus) -> Result<(), LeaveError> {
+        let options = WriteOptions {
+            quorum: Some(1),
+            ..WriteOptions::default()
         };
         let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
         while let Some(from) = scan {
-            let now = self.now();
+            let now = self.node.now();
             let (groups, next) = self
+                .node
                 .read_store(move |reader| values_by_expiry(reader, from, now))
                 .await?;
             for ((replicas, expiry), keys) in groups {
                 let outcomes = self
+                    .node
                     .extend_ttl(keys, replicas, expiry, options)
                     .await?
                     .outcomes;
@@ -261,24 +332,29 @@ impl Node {
     }
 
     /// Fails if the other nodes cannot take this number of records of average size.
-    async fn check_space_for(&self, records: u64) -> Result<(), LeaveError> {
+    async fn check_space_for(self, records: u64) -> Result<(), LeaveError> {
         if records == 0 {
             return Ok(());
         }
-        let closest = match self.closest_holders(self.id().to_key()).await {
+        let closest = match self.node.closest_holders(self.node.id().to_key()).await {
             Ok(closest) => closest,
             Err(NodeError::Query(
                 QueryError::NoContacts | QueryError::Unanswered | QueryError::NotAdmitted,
             )) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
-        let spaces = join_all(closest.into_iter().map(|contact| self.space(contact))).await;
+        let spaces = join_all(
+            closest
+                .into_iter()
+                .map(|contact| self.node.diagnostics().space(contact)),
+        )
+        .await;
         let free = spaces
             .iter()
             .flatten()
             .map(|space| space.free)
             .reduce(u64::saturating_add);
-        let storage = self.stats().await?.storage;
+        let storage = self.node.diagnostics().stats().await?.storage;
         let needed = records.saturating_mul(storage.bytes / storage.records.max(1));
         match free {
             None => Err(LeaveError::NoOtherNode { records }),
@@ -291,64 +367,16 @@ impl Node {
         }
     }
 
-    /// Stops counting a machine that is gone for good, here and on the other machines that answer.
-    /// Returns the number of these. Puts then want one replica fewer, and the
-    /// [`health`](Self::health) no longer waits for the machine. If it returns, it counts again.
-    ///
-    /// # Errors
-    /// [`ForgetError::Unknown`], [`ForgetError::Answers`], or [`NodeError::Stopped`].
-    ///
-    /// # Cancel safety
-    /// Some machines may not have been notified; call it on these.
-    pub async fn forget(&self, id: NodeId) -> Result<usize, ForgetError> {
-        let mut nodes = self.storing_nodes().await?.into_iter();
-        let node = nodes
-            .find(|node| node.contact.id == id)
-            .ok_or(ForgetError::Unknown(id))?;
-        if self.ping(node.contact).await.is_ok() {
-            return Err(ForgetError::Answers(id));
-        }
-        self.inner.engine.feed(Input::Forget { id }).await?;
-        Ok(self.notify_gone(id).await?)
-    }
-
     /// Notifies the other storing nodes that a node is gone, and returns the number that answered.
-    async fn notify_gone(&self, id: NodeId) -> Result<usize, NodeError> {
+    async fn notify_gone(self, id: NodeId) -> Result<usize, NodeError> {
         let notify = |StoringNode { contact, .. }| {
-            self.inner
+            self.node
+                .inner
                 .engine
                 .ask::<Space>(Command::Forget { contact, id })
         };
         let answers = join_all(self.storing_nodes().await?.into_iter().map(notify)).await;
         Ok(answers.iter().flatten().count())
-    }
-
-    /// The other machines that count as storing nodes, whether they answer or not; empty in an open
-    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget), or
-    /// until another node answers at its address.
-    ///
-    /// # Errors
-    /// [`NodeError::Stopped`].
-    pub async fn storing_nodes(&self) -> Result<Vec<StoringNode<NodeAddress>>, NodeError> {
-        self.inner
-            .engine
-            .inspect(|machine| machine.storing_nodes().to_vec())
-            .await
-    }
-
-    /// Asks a node how much it would accept from this one, and how many storing nodes it counts. A
-    /// client uses that number for the replication factor of its later writes.
-    ///
-    /// # Errors
-    /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
-    /// with `Unanswered` if it does not answer.
-    pub async fn space(&self, contact: Contact<NodeAddress>) -> Result<Space, NodeError> {
-        Ok(self
-            .inner
-            .engine
-            .ask(Command::QuerySpace { contact })
-            .await?
-            .0)
     }
 }
 

@@ -2,12 +2,16 @@
 
 use std::future::ready;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_core::record::Slot;
 use kad_core::{Input, Key, Kind, Record, Rules, UnixTime};
-use kad_store::{Reader, Scan, StoreError};
+use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
-use super::Node;
+use super::{Inner, Node};
+use crate::storage;
+use crate::storage::deny::DenyList;
 use crate::{Decision, Entry, NodeError, RecordOrigin};
 
 /// The records that are read, and validated concurrently, at a time.
@@ -23,7 +27,7 @@ pub struct LocalRecord {
     pub is_leased: bool,
 }
 
-/// The result of [`Node::revalidate`].
+/// The result of [`LocalStore::revalidate`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Revalidated {
@@ -40,18 +44,29 @@ pub struct Revalidated {
 /// A verified record, and whether it is leased.
 type StoredRecord = (Record, bool);
 
+/// The records and the leases on one node, as returned by [`Node::local_store`].
+#[derive(Debug, Clone, Copy)]
+pub struct LocalStore<'a> {
+    node: &'a Node,
+}
+
 impl Node {
+    /// Lists and manages the records and the leases in the store of this node.
+    #[must_use]
+    pub const fn local_store(&self) -> LocalStore<'_> {
+        LocalStore { node: self }
+    }
+}
+
+impl LocalStore<'_> {
     /// The unexpired records in this node's store, of one kind or of all kinds, in the order of their
     /// keys. The list has deletions too, but neither peer records nor the
-    /// [shared set](crate::ReplicaClass::Shared) of a closed network. The validator is not asked.
+    /// [shared set](crate::local_store::ReplicaClass::Shared) of a closed network. The validator is not asked.
     ///
     /// The stream reads 64 records at a time. A record that is added or removed meanwhile may be
     /// missing. It ends after an error, which is [`NodeError::Store`] or [`NodeError::Stopped`].
-    pub fn local_records(
-        &self,
-        kind: Option<Kind>,
-    ) -> BoxStream<'static, Result<LocalRecord, NodeError>> {
-        let policy = self.inner.policy.clone();
+    pub fn records(self, kind: Option<Kind>) -> BoxStream<'static, Result<LocalRecord, NodeError>> {
+        let policy = self.node.inner.policy.clone();
         let to_items = move |page: Vec<StoredRecord>| {
             let items = page.into_iter().map(|(record, is_leased)| {
                 let entry = policy.entry(&record);
@@ -67,7 +82,7 @@ impl Node {
     }
 
     /// The key-value pairs, signed records, announcements and typed records that this node
-    /// republishes, in the order of their keys. `node.leases(..)` lists all of them, and
+    /// republishes, in the order of their keys. `leases(..)` lists all of them, and
     /// [`end_lease`](Self::end_lease) ends a lease. The list has no immutable values, as one large
     /// object can consist of millions.
     ///
@@ -75,7 +90,7 @@ impl Node {
     /// a time. A lease that begins or ends meanwhile may be missing. The stream ends after an error,
     /// which is [`NodeError::Store`] or [`NodeError::Stopped`].
     pub fn leases(
-        &self,
+        self,
         keys: impl RangeBounds<Key>,
     ) -> BoxStream<'static, Result<Entry, NodeError>> {
         let keys = (keys.start_bound().cloned(), keys.end_bound().cloned());
@@ -90,13 +105,45 @@ impl Node {
         let last = key_or(keys.1, all.last.key);
         let scan = Scan::keys(first, last, PAGE_SIZE).leased();
 
-        let policy = self.inner.policy.clone();
+        let policy = self.node.inner.policy.clone();
         self.local_pages(scan, |kind| kind != Kind::Immutable)
             .map_ok(|page| stream::iter(page).map(Ok))
             .try_flatten()
             .map_ok(move |(record, _)| policy.entry(&record))
             .try_filter(move |entry| ready(keys.contains(&entry.key) && !entry.is_deletion))
             .boxed()
+    }
+
+    /// Ends this node's lease of one record, which stays until it expires. Returns false if the
+    /// record is not [leased](Self::leases), or if an application needs the lease.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`]; it works on a full disk.
+    pub async fn end_lease(self, slot: Slot) -> Result<bool, NodeError> {
+        let ended = self
+            .node
+            .inner
+            .storage
+            .stop_republishing(vec![slot])
+            .await?;
+        Ok(ended > 0)
+    }
+
+    /// Ends this node's leases of all kinds of record under a key. The records are no longer
+    /// republished, and stay until they expire. Returns their number. A record that an application
+    /// still needs, such as a part of a pinned file, stays leased and does not count.
+    ///
+    /// The key of a key-value pair or a typed record is the [`topic_key`](crate::topic_key) of its
+    /// chosen key.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`]; it works on a full disk.
+    pub async fn stop_republishing(self, key: Key) -> Result<usize, NodeError> {
+        let slots = self
+            .node
+            .read_store(move |reader| leased_slots(reader, key))
+            .await?;
+        self.node.inner.storage.stop_republishing(slots).await
     }
 
     /// Passes the records in this node's store to the [`Validator`](crate::Validator) again, and
@@ -111,8 +158,8 @@ impl Node {
     ///
     /// # Cancel safety
     /// If the future is dropped, the remaining records are not validated.
-    pub async fn revalidate(&self) -> Result<Revalidated, NodeError> {
-        let policy = &self.inner.policy;
+    pub async fn revalidate(self) -> Result<Revalidated, NodeError> {
+        let policy = &self.node.inner.policy;
         policy.forget_decisions();
         let mut report = Revalidated::default();
         let mut pages = self.local_pages(Scan::all(PAGE_SIZE), |_| true);
@@ -129,19 +176,65 @@ impl Node {
                 }
             }
             if !refused.is_empty() {
-                report.deleted += self.inner.storage.remove_unleased(refused).await?;
+                report.deleted += self.node.inner.storage.remove_unleased(refused).await?;
             }
         }
-        self.inner.engine.feed(Input::Repair).await?;
+        self.node.inner.engine.feed(Input::Repair).await?;
         Ok(report)
     }
 
+    /// Replaces the deny list, and returns the number of stored records that were removed because
+    /// of it.
+    ///
+    /// An application may remove further records, such as those that a denied record refers to.
+    /// They are not refused, so they return from nodes that do not deny that record.
+    ///
+    /// The new list applies immediately. Removing records reads the whole store; it continues if
+    /// this future is dropped.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some
+    /// records were not removed.
+    pub async fn set_deny_list(self, list: DenyList) -> Result<u64, NodeError> {
+        self.node.inner.gate.set_listed_bans(list.bans());
+        self.node.inner.policy.set_deny_list(list);
+        let node = self.node.clone();
+        let purge = tokio::spawn(async move {
+            let Inner {
+                storage,
+                reader,
+                policy,
+                store_hooks,
+                rules,
+                environment,
+                ..
+            } = &*node.inner;
+            storage::purge(
+                storage,
+                reader,
+                policy.denied(),
+                store_hooks,
+                rules,
+                environment,
+            )
+            .await
+        });
+        purge.await.unwrap_or(Err(NodeError::Stopped))
+    }
+
+    /// The reason why the store accepts no records now, for instance a full disk or a hanging
+    /// database; `None` while it works.
+    #[must_use]
+    pub fn error(self) -> Option<Arc<StoreError>> {
+        self.node.inner.storage.error()
+    }
+
     fn local_pages(
-        &self,
+        self,
         scan: Scan,
         is_wanted: impl Fn(Kind) -> bool + Copy + Send + Sync + 'static,
     ) -> BoxStream<'static, Result<Vec<StoredRecord>, NodeError>> {
-        let start = (self.clone(), Some(scan));
+        let start = (self.node.clone(), Some(scan));
         let pages = stream::try_unfold(start, move |(node, scan)| async move {
             let Some(scan) = scan else {
                 return Ok(None);
@@ -185,4 +278,17 @@ fn read_page(
         }
     }
     Ok((records, next.map(|next| scan.after(next))))
+}
+
+fn leased_slots(reader: &Reader, key: Key) -> Result<Vec<Slot>, StoreError> {
+    let mut slots = Vec::new();
+    let mut scan = Scan::keys(key, key, MAX_PAGE_RECORDS).leased();
+    loop {
+        let (entries, next) = reader.entries(&scan)?;
+        slots.extend(entries.into_iter().map(|(slot, _)| slot));
+        match next {
+            Some(next) => scan = scan.after(next),
+            None => return Ok(slots),
+        }
+    }
 }

@@ -49,7 +49,7 @@ impl Node {
         Ok(
             (contact.is_some() || peer_record.is_some()).then_some(NodeLocation {
                 contact,
-                metadata: self.metadata_of(id),
+                metadata: self.peers().metadata(id),
                 peer_record,
                 expires,
                 stats,

@@ -15,13 +15,11 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
-use kad_core::record::{Content, immutable_key};
-use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, outcome};
+use kad_core::{Command, Key, Kind, Read, Record, RecordError, outcome};
 
 use self::batches::batches;
-use super::announcer::Announcer;
 use super::write::{MAX_BUFFERED, PendingWrite};
-use super::{Node, PutOptions, Stored, Value};
+use super::{Node, Stored, Value, WriteOptions};
 use crate::NodeError;
 
 /// Bytes of records that a call holds in memory at a time: 500 of the largest values. Exceeded by
@@ -123,92 +121,8 @@ impl<F> Reporter<F> {
 }
 
 impl Node {
-    /// Stores many values of at most 256 KiB each, as [`put`](Self::put) does for one. `done` is
-    /// called for each of them, in no particular order, once all of its holders have answered; it
-    /// must not block. A failure does not stop the others.
-    ///
-    /// A node that has just started first waits until it has [`joined`](Self::joined). At most
-    /// 16,384 values or 32 MiB are taken from the iterator at a time. [`PutOptions::wait_for_all`]
-    /// has no effect: all holders are always awaited. The effort of each value is that of the whole
-    /// query that stored it.
-    ///
-    /// # Errors
-    /// [`NodeError::TtlTooShort`] if the values are to be leased and expire too soon for that;
-    /// nothing is stored then. [`NodeError::Stopped`]; values without an outcome may have been
-    /// stored or not.
-    ///
-    /// # Cancel safety
-    /// Dropping the future cancels the requests in flight. Values without an outcome may be stored
-    /// by some nodes, and leased.
-    pub async fn put_many<V: AsRef<[u8]>>(
-        &self,
-        values: impl IntoIterator<Item = V, IntoIter: Send> + Send,
-        options: PutOptions,
-        done: impl FnMut(KeyOutcome<Stored>) + Send,
-    ) -> Result<BatchReport, NodeError> {
-        let rules = self.rules().clone();
-        let records = values.into_iter().map(move |value| {
-            let value = value.as_ref();
-            let now = self.now();
-            let key = immutable_key(Content::PLAIN, value);
-            (
-                key,
-                Record::immutable(value, now + options.ttl, &rules, now),
-            )
-        });
-        self.store_many(records, options, done).await
-    }
-
-    /// Announces that `provider` has the content of each key, as [`provide`](Self::provide) does
-    /// for one. The address of this node is determined once.
-    ///
-    /// # Errors
-    /// As for [`put_many`](Self::put_many), which also describes cancellation.
-    pub async fn provide_many(
-        &self,
-        provider: &Keypair,
-        keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
-        payload: &[u8],
-        options: PutOptions,
-        done: impl FnMut(KeyOutcome<Stored>) + Send,
-    ) -> Result<BatchReport, NodeError> {
-        let announcer = Announcer::new(self, provider, payload, options.ttl).await;
-        announcer
-            .announce_many(keys.into_iter(), options, done)
-            .await
-    }
-
-    /// Withdraws many announcements, as [`stop_providing`](Self::stop_providing) does for one.
-    ///
-    /// # Errors
-    /// As for [`put_many`](Self::put_many), which also describes cancellation.
-    pub async fn stop_providing_many(
-        &self,
-        provider: &Keypair,
-        keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
-        done: impl FnMut(KeyOutcome<Stored>) + Send,
-    ) -> Result<BatchReport, NodeError> {
-        let announcer = Announcer::withdrawing(self, provider);
-        // Lease the withdrawals, so that they replace leased announcements.
-        announcer
-            .announce_many(
-                keys.into_iter(),
-                PutOptions::default().republish(true),
-                done,
-            )
-            .await
-    }
-
-    /// Reads many values by their hashes, as [`get`](Self::get) does for one, sixteen in parallel.
-    /// `done` is called for each as it arrives; it must not block. At most sixteen values are in
-    /// memory at a time.
-    ///
-    /// # Errors
-    /// [`NodeError::Stopped`].
-    ///
-    /// # Cancel safety
-    /// Dropping the future cancels the requests in flight.
-    pub async fn get_many(
+    /// Reads many values by their hashes, and calls `done` for each as it arrives.
+    pub(super) async fn read_many(
         &self,
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
         done: impl FnMut(KeyOutcome<Option<Value>>) + Send,
@@ -234,7 +148,7 @@ impl Node {
     pub(super) async fn store_many(
         &self,
         records: impl Iterator<Item = (Key, Result<Record, RecordError>)> + Send,
-        options: PutOptions,
+        options: WriteOptions,
         done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
         options.check()?;
@@ -298,7 +212,7 @@ impl Node {
         &self,
         records: Vec<Numbered>,
         pending: &mut Pending<'_>,
-        options: PutOptions,
+        options: WriteOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored>) + Send>,
     ) -> Result<Vec<Numbered>, NodeError> {
         let mut queries = stream::iter(batches(records, self.region_bits().await?))
@@ -346,7 +260,7 @@ impl Node {
         &self,
         records: Vec<Numbered>,
         pending: &mut Pending<'_>,
-        options: PutOptions,
+        options: WriteOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored>) + Send>,
     ) -> Result<(), NodeError> {
         let options = options.wait_for_all(true);

@@ -1,16 +1,18 @@
-//! Bans, and the verdicts on peers.
+//! The contacts of a node, its bans, and the verdicts on peers.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::{BanTarget, NodeId, UnixTime};
+use kad_core::{BanTarget, Contact, NodeId, UnixTime};
 use kad_net::admission::Rechecked;
+use kad_net::quic::{NodeAddress, PathReport};
 
-use super::Node;
+use super::{Node, PeerInfo};
 use crate::NodeError;
 use crate::connectivity::saved_bans;
+use crate::peer::{Peer, identify};
 
-/// A ban of [`Node::ban`].
+/// A ban of [`Peers::ban`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ban {
@@ -20,30 +22,117 @@ pub struct Ban {
     pub until: UnixTime,
 }
 
+/// The routing table and the bans of a node, as returned by [`Node::peers`].
+#[derive(Debug, Clone, Copy)]
+pub struct Peers<'a> {
+    pub(super) node: &'a Node,
+}
+
 impl Node {
-    /// Bans a node, an IP address or a [`Subnet`](crate::Subnet) for this time, which replaces the
+    /// Lists, identifies and bans peers.
+    #[must_use]
+    pub const fn peers(&self) -> Peers<'_> {
+        Peers { node: self }
+    }
+}
+
+impl Peers<'_> {
+    /// The contacts of the routing table with their measurements and metadata.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn list(self) -> Result<Vec<PeerInfo>, NodeError> {
+        let gate = self.node.inner.gate.clone();
+        self.node
+            .inner
+            .engine
+            .inspect(move |machine| {
+                let entries = machine.table().contacts();
+                entries
+                    .map(|entry| PeerInfo {
+                        contact: entry.contact.clone(),
+                        rtt: entry.rtt,
+                        failures: entry.failures,
+                        metadata: gate.metadata(entry.contact.id),
+                    })
+                    .collect()
+            })
+            .await
+    }
+
+    /// The contacts of the routing table, each with its bucket: the length in bits of the prefix
+    /// shared with this node's id.
+    ///
+    /// # Errors
+    /// [`NodeError::Stopped`].
+    pub async fn contacts(self) -> Result<Vec<(u32, Contact<NodeAddress>)>, NodeError> {
+        self.node
+            .inner
+            .engine
+            .inspect(|machine| {
+                let local = machine.local_id().to_key();
+                let contacts = machine
+                    .table()
+                    .contacts()
+                    .map(|entry| entry.contact.clone());
+                let with_bucket = |contact: Contact<NodeAddress>| {
+                    (contact.id.distance(local).leading_zeros(), contact)
+                };
+                contacts.map(with_bucket).collect()
+            })
+            .await
+    }
+
+    /// Finds the contact at an address.
+    ///
+    /// # Errors
+    /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or
+    /// belongs to another network.
+    pub async fn identify(self, peer: &Peer) -> Result<Contact<NodeAddress>, NodeError> {
+        Ok(identify(&self.node.inner.transport, peer).await?)
+    }
+
+    /// The path that requests to a peer take, with its current round-trip time. `None` without a
+    /// QUIC connection, and in a closed network if the path has fallen silent, which takes up to
+    /// 9 s to detect. It sends nothing.
+    #[must_use]
+    pub fn path_to(self, peer: NodeId) -> Option<PathReport> {
+        self.node.inner.quic.as_ref()?.path_to(&peer)
+    }
+
+    /// The [metadata](crate::Builder::metadata) that an admitted peer has presented last. It is kept
+    /// for the contacts of the routing table, and for the last 1,024 other peers at least.
+    #[must_use]
+    pub fn metadata(self, peer: NodeId) -> Option<Bytes> {
+        if self.node.inner.gate.is_id_banned(peer) {
+            return None;
+        }
+        self.node.inner.gate.metadata(peer)
+    }
+
+    /// Bans a node, an IP address or a [`Subnet`](crate::peers::Subnet) for this time, which replaces the
     /// time of an earlier ban.
     ///
     /// The connections of a banned peer are closed, and it gets no answer, also through a relay. It
     /// has left the routing table when this method returns. If it held records with this node, a
     /// repair replaces its replicas after 10 to 60 s. The records that it has written stay; see
-    /// [`DenyList`](crate::DenyList). Other nodes are not notified.
+    /// [`DenyList`](crate::local_store::DenyList). Other nodes are not notified.
     ///
     /// A node with a data directory or its own store saves its bans, and logs a failure to do so.
     ///
     /// # Errors
-    /// [`NodeError::TooManyBans`] at [`MAX_BANS`](crate::MAX_BANS) bans, or [`NodeError::Stopped`].
+    /// [`NodeError::TooManyBans`] at [`MAX_BANS`](crate::peers::MAX_BANS) bans, or [`NodeError::Stopped`].
     ///
     /// # Cancel safety
     /// The ban applies from the first poll on, but may not be saved.
     pub async fn ban(
-        &self,
+        self,
         target: impl Into<BanTarget>,
         duration: Duration,
     ) -> Result<Ban, NodeError> {
         let target = target.into();
-        self.inner.gate.ban(target, duration)?;
-        let until = saved_bans::end_of(duration, self.now());
+        self.node.inner.gate.ban(target, duration)?;
+        let until = saved_bans::end_of(duration, self.node.now());
         self.save_bans().await?;
         self.wait_for_exclusions().await?;
         Ok(Ban { target, until })
@@ -54,8 +143,8 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
-    pub async fn unban(&self, target: impl Into<BanTarget>) -> Result<bool, NodeError> {
-        let was_banned = self.inner.gate.unban(target.into());
+    pub async fn unban(self, target: impl Into<BanTarget>) -> Result<bool, NodeError> {
+        let was_banned = self.node.inner.gate.unban(target.into());
         if was_banned {
             self.save_bans().await?;
         }
@@ -64,13 +153,13 @@ impl Node {
 
     /// The [bans](Self::ban) in force, ids before subnets. Those of the deny list are not included.
     #[must_use]
-    pub fn bans(&self) -> Vec<Ban> {
-        let now = self.now();
+    pub fn bans(self) -> Vec<Ban> {
+        let now = self.node.now();
         let ban = |(target, remaining)| Ban {
             target,
             until: saved_bans::end_of(remaining, now),
         };
-        self.inner.gate.bans().into_iter().map(ban).collect()
+        self.node.inner.gate.bans().into_iter().map(ban).collect()
     }
 
     /// Has the [rule](crate::Builder::admit_peers) judge all admitted peers again, 256 at a time.
@@ -83,36 +172,26 @@ impl Node {
     ///
     /// # Cancel safety
     /// If the future is dropped, some peers keep their earlier verdicts.
-    pub async fn recheck_peers(&self) -> Result<Rechecked, NodeError> {
-        let rechecked = self.inner.gate.recheck().await;
+    pub async fn recheck(self) -> Result<Rechecked, NodeError> {
+        let rechecked = self.node.inner.gate.recheck().await;
         self.wait_for_exclusions().await?;
         Ok(rechecked)
     }
 
-    /// The [metadata](crate::Builder::metadata) that an admitted peer has presented last. It is kept
-    /// for the contacts of the routing table, and for the last 1,024 other peers at least.
-    #[must_use]
-    pub fn metadata_of(&self, peer: NodeId) -> Option<Bytes> {
-        if self.inner.gate.is_id_banned(peer) {
-            return None;
-        }
-        self.inner.gate.metadata(peer)
-    }
-
     /// The driver applies bans and verdicts before any later command.
-    async fn wait_for_exclusions(&self) -> Result<(), NodeError> {
-        self.inner.engine.inspect(|_| ()).await
+    async fn wait_for_exclusions(self) -> Result<(), NodeError> {
+        self.node.inner.engine.inspect(|_| ()).await
     }
 
-    async fn save_bans(&self) -> Result<(), NodeError> {
-        let saved = self.inner.saved.upgrade().ok_or(NodeError::Stopped)?;
+    async fn save_bans(self) -> Result<(), NodeError> {
+        let saved = self.node.inner.saved.upgrade().ok_or(NodeError::Stopped)?;
         if !saved.is_persistent() {
             return Ok(());
         }
-        let storage = self.inner.storage.clone();
-        let gate = self.inner.gate.clone();
-        let now = self.now();
+        let storage = self.node.inner.storage.clone();
+        let gate = self.node.inner.gate.clone();
+        let now = self.node.now();
         let save = move || saved_bans::save(&saved, &storage, &gate, now);
-        self.inner.environment.blocking(save).await
+        self.node.inner.environment.blocking(save).await
     }
 }

@@ -1,49 +1,27 @@
 //! Storing and reading values and provider announcements.
 
-use kad_core::outcome::{self, Holder, QueryStats};
+use kad_core::outcome::{self, QueryStats};
 use kad_core::record::chosen_key;
-use kad_core::{Command, Contact, Key, Keypair, Kind, Listing, NodeId, QueryError, Read, Record};
+use kad_core::{Command, Contact, Key, Kind, Listing, NodeId, QueryError, Read, Record};
 use kad_net::quic::NodeAddress;
 use kad_net::wire::announcement::split_address;
 
-use super::announcer::Announcer;
-use super::{Node, Provider, PutOptions, Stored, Value};
-use crate::{JoinState, NodeError, Refusal};
+use super::{Node, Provider, Value};
+use crate::diagnostics::JoinState;
+use crate::{Entry, NodeError, Refusal};
 
-/// The key of a topic, to [announce](Node::provide) a service and to find its
-/// [providers](Node::providers) by name. It is the key that [`put`](Node::put) returns for the name
-/// as a value, and the key in the DHT of key-value pairs and typed records under these bytes.
+/// Whether a read quorum has answered. The state machine does not report this yet.
+pub(super) const IS_CONFIRMED: bool = true;
+
+/// The key of a topic, to announce a service and to find its [providers](Node::providers) by name.
+/// It is the key of the name as an [immutable value](Node::immutable), and the key in the DHT of
+/// key-value pairs and typed records under these bytes.
 #[must_use]
 pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
     chosen_key(name.as_ref())
 }
 
 impl Node {
-    /// Stores a value of at most 256 KiB at the nodes closest to its hash.
-    ///
-    /// # Errors
-    /// [`NodeError::Record`] if the value is too large or the TTL too long,
-    /// [`NodeError::Denied`] if the deny list or the validator of this node refuses it,
-    /// [`NodeError::TooFewReplicas`], [`NodeError::Query`].
-    pub async fn put(
-        &self,
-        value: impl AsRef<[u8]>,
-        options: PutOptions,
-    ) -> Result<Stored, NodeError> {
-        let now = self.now();
-        let record = Record::immutable(value.as_ref(), now + options.ttl, &self.inner.rules, now)?;
-        self.store(record, options).await
-    }
-
-    /// The value with this hash, or `None` if none of the closest nodes has it.
-    ///
-    /// # Errors
-    /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key
-    /// is on this node's deny list.
-    pub async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
-        self.read_value(key, Read::First).await
-    }
-
     pub(crate) async fn read_value(
         &self,
         key: Key,
@@ -53,45 +31,37 @@ impl Node {
         Ok(Value::of(&found.records, stats))
     }
 
-    /// Announces that `provider` has the content that `key` names, with a payload of at most 1 KiB.
-    ///
-    /// If `provider` is this node, in server mode, the announcement includes its address, as seen
-    /// by a few contacts. It has no address if none is known, or if it does not fit beside the
-    /// payload. The node updates the address of a leased announcement whenever it changes.
-    ///
-    /// # Errors
-    /// As for [`put_mutable`](Self::put_mutable).
-    pub async fn provide(
+    pub(super) fn read_quorum(&self, quorum: Option<usize>) -> usize {
+        quorum.unwrap_or_else(|| self.inner.config.read_quorum())
+    }
+
+    /// The entries of a typed record, in the order of their subkeys.
+    pub(super) async fn read_entries(
         &self,
-        provider: &Keypair,
         key: Key,
-        payload: &[u8],
-        options: PutOptions,
-    ) -> Result<Stored, NodeError> {
-        let announcer = Announcer::new(self, provider, payload, options.ttl).await;
-        announcer.announce(key, options).await
+        kind: Kind,
+        quorum: Option<usize>,
+    ) -> Result<Listing<Entry>, NodeError> {
+        let read = Read::Quorum(self.read_quorum(quorum));
+        let (found, _) = self.find_or_alone(key, kind, read).await?;
+
+        let to_entry = |record| self.inner.policy.entry(record);
+        let mut items = Vec::from_iter(found.records.iter().map(to_entry));
+        items.sort_by_key(|entry| entry.subkey);
+        Ok(Listing {
+            items,
+            is_complete: found.is_complete,
+            is_confirmed: IS_CONFIRMED,
+        })
     }
 
-    /// Withdraws an announcement.
-    ///
-    /// # Errors
-    /// As for [`put_mutable`](Self::put_mutable).
-    pub async fn stop_providing(&self, provider: &Keypair, key: Key) -> Result<Stored, NodeError> {
-        let announcer = Announcer::withdrawing(self, provider);
-        // Lease the withdrawal, so that it replaces a leased announcement, which would be
-        // republished otherwise.
-        announcer
-            .announce(key, PutOptions::default().republish(true))
-            .await
-    }
-
-    /// Providers of the content that a key names: at least `count` different ones if there are
-    /// enough, chosen at random. With `usize::MAX` it asks for all, up to about 1,000. The list says
-    /// whether it [is complete](Listing::is_complete).
-    ///
-    /// # Errors
-    /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn providers(&self, key: Key, count: usize) -> Result<Listing<Provider>, NodeError> {
+    /// At least `count` providers if there are enough, chosen at random.
+    pub(super) async fn read_providers(
+        &self,
+        key: Key,
+        count: usize,
+        _quorum: Option<usize>,
+    ) -> Result<Listing<Provider>, NodeError> {
         let (found, _) = self
             .find(key, Kind::Provider, Read::Providers(count))
             .await?;
@@ -102,6 +72,7 @@ impl Node {
         Ok(Listing {
             items: providers.collect(),
             is_complete: found.is_complete,
+            is_confirmed: IS_CONFIRMED,
         })
     }
 
@@ -115,18 +86,6 @@ impl Node {
             payload,
             expires: announcement.expiry(),
         })
-    }
-
-    /// The replicas of a record, with their versions. Asks all k closest nodes.
-    ///
-    /// # Errors
-    /// [`NodeError::Query`] if no node is known or none answered.
-    pub async fn holders(
-        &self,
-        key: Key,
-        kind: Kind,
-    ) -> Result<Vec<Holder<NodeAddress>>, NodeError> {
-        Ok(self.find(key, kind, Read::CountReplicas).await?.0.holders)
     }
 
     pub(super) async fn find(

@@ -9,7 +9,7 @@ use crate::NodeError;
 
 /// The replicas that a write has made of one record, and the nodes that took none.
 ///
-/// Without [`PutOptions::wait_for_all`](super::PutOptions::wait_for_all), a write may succeed
+/// Without [`Put::wait_for_all`](crate::Put::wait_for_all), a write may succeed
 /// before all nodes have answered. These nodes then count as `unreachable`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -94,9 +94,9 @@ impl ReplicaCount {
     }
 
     /// Fails unless the write has succeeded; see
-    /// [`PutOptions::min_replicas`](super::PutOptions::min_replicas).
-    pub(super) fn check(self, min_replicas: Option<usize>) -> Result<Self, NodeError> {
-        let is_enough = match min_replicas {
+    /// [`WriteOptions::quorum`](super::WriteOptions::quorum).
+    pub(super) fn check(self, quorum: Option<usize>) -> Result<Self, NodeError> {
+        let is_enough = match quorum {
             Some(min) => self.replicas >= min,
             None => outcome::is_majority(self.counted(), self.replication_factor),
         };
@@ -104,7 +104,7 @@ impl ReplicaCount {
             .then_some(self)
             .ok_or_else(|| NodeError::TooFewReplicas {
                 replicas: self,
-                needed: min_replicas.unwrap_or(self.replication_factor / 2 + 1),
+                needed: quorum.unwrap_or(self.replication_factor / 2 + 1),
             })
     }
 }

@@ -85,7 +85,7 @@ impl Value {
     }
 }
 
-/// Result of a put.
+/// The result of a write or a deletion, for all kinds of record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stored {
@@ -97,8 +97,6 @@ pub struct Stored {
     pub holders: Vec<Contact<NodeAddress>>,
     /// Whether this node is one of the closest and holds a replica too.
     pub local: bool,
-    /// Number of nodes that refused the record.
-    pub refused: usize,
     /// The version; 0 for an immutable value.
     pub version: u64,
     /// The version of the value that the write of a signed record or a key-value pair has replaced
@@ -116,18 +114,10 @@ pub struct Stored {
     pub query: QueryId,
 }
 
-impl Stored {
-    /// Number of replicas, including the one on this node.
-    #[must_use]
-    pub fn replicas(&self) -> usize {
-        self.holders.len() + usize::from(self.local)
-    }
-}
-
 /// The newest version of a signed record that a quorum or this node has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct MutableValue {
+pub struct SignedValue {
     /// The bytes.
     pub value: Bytes,
     /// The version.
@@ -136,6 +126,8 @@ pub struct MutableValue {
     pub owner: PublicKey,
     /// When it expires.
     pub expires: UnixTime,
+    /// Whether a read quorum has answered. If not, a newer version may exist.
+    pub is_confirmed: bool,
     /// Number of holders that answered. Some may have had an older version.
     pub holders: usize,
     /// Requests and time that the query took.

@@ -1,70 +1,14 @@
 //! Writing, deleting and reading signed records.
 
-use std::time::Duration;
-
 use kad_core::outcome::{self, QueryStats};
 use kad_core::record::{Slot, next_version, next_version_number, precedence, signed_key};
-use kad_core::{Keypair, Kind, NodeId, PublicKey, QueryError, Read, Record, UnixTime};
+use kad_core::{Key, Keypair, Kind, NodeId, QueryError, Read, Record, UnixTime};
 use kad_net::quic::NodeAddress;
 use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
-use super::{MutableValue, Node, PutOptions, Stored, VersionCache};
+use super::{Node, SignedValue, Stored, VersionCache, WriteOptions};
 use crate::{Decision, NodeError, RecordOrigin, Refusal};
-
-/// How to write a signed record.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct MutableOptions {
-    /// Options as for any record. A version expires no earlier than the one that it replaces, or
-    /// holders that missed it would bring the old version back. [`Node::delete_mutable`] ends both
-    /// immediately.
-    pub put: PutOptions,
-    /// The version number to write. Default: the clock in microseconds since 1970, or one more than
-    /// the newest version that a quorum or this node has if that is greater.
-    pub version: Option<u64>,
-    /// Write only if this is the newest version, 0 if there is none or it has expired. A deletion
-    /// is a version too. Detects a concurrent writer, but elects no winner.
-    pub expected: Option<u64>,
-}
-
-impl MutableOptions {
-    /// Sets `put`.
-    #[must_use]
-    pub fn put(self, put: PutOptions) -> Self {
-        Self { put, ..self }
-    }
-
-    /// Sets `version`.
-    #[must_use]
-    pub fn version(self, version: impl Into<Option<u64>>) -> Self {
-        Self {
-            version: version.into(),
-            ..self
-        }
-    }
-
-    /// Sets `expected`.
-    #[must_use]
-    pub fn expected(self, expected: impl Into<Option<u64>>) -> Self {
-        Self {
-            expected: expected.into(),
-            ..self
-        }
-    }
-
-    /// Sets [`PutOptions::ttl`].
-    #[must_use]
-    pub fn ttl(self, ttl: Duration) -> Self {
-        self.put(self.put.ttl(ttl))
-    }
-
-    /// Sets [`PutOptions::republish`].
-    #[must_use]
-    pub fn republish(self, republish: bool) -> Self {
-        self.put(self.put.republish(republish))
-    }
-}
 
 /// Result of a read.
 pub(super) struct NewestVersion {
@@ -77,53 +21,14 @@ pub(super) struct NewestVersion {
 }
 
 impl Node {
-    /// Writes a version of the record of `owner` under `salt`.
-    ///
-    /// With [`expected`](MutableOptions::expected), the write succeeds if three quarters of the
-    /// closest nodes that answered have stored it, and none of them reports a concurrent version
-    /// afterwards. A conflict does not mean that another version has won: read again. The writes of
-    /// one record through one node take turns.
-    ///
-    /// # Errors
-    /// [`NodeError::Unconfirmed`] if the write has failed after the record was sent: it has too few
-    /// replicas, or has met a concurrent version. Its value may still spread.
-    ///
-    /// After any other error nothing was written: [`NodeError::Conflict`] if there is a newer version,
-    /// another version than expected, or another value with the same version;
-    /// [`NodeError::RateLimited`]; [`NodeError::NotRepublishable`]; [`NodeError::Record`] for a
-    /// value, a salt or a TTL that is too long; [`NodeError::Denied`], [`NodeError::Undecided`] or
-    /// [`NodeError::Query`].
-    pub async fn put_mutable(
-        &self,
-        owner: &Keypair,
-        salt: &[u8],
-        value: impl AsRef<[u8]>,
-        options: MutableOptions,
-    ) -> Result<Stored, NodeError> {
-        self.write_mutable(owner, salt, Some(value.as_ref()), options)
-            .await
-    }
-
-    /// Deletes the record of `owner` under `salt`, with a signed tombstone that outlives every
-    /// older version.
-    ///
-    /// # Errors
-    /// As for [`put_mutable`](Self::put_mutable).
-    pub async fn delete_mutable(
-        &self,
-        owner: &Keypair,
-        salt: &[u8],
-        options: MutableOptions,
-    ) -> Result<Stored, NodeError> {
-        self.write_mutable(owner, salt, None, options).await
-    }
-
-    async fn write_mutable(
+    pub(super) async fn write_signed(
         &self,
         owner: &Keypair,
         salt: &[u8],
         value: Option<&[u8]>,
-        options: MutableOptions,
+        version: Option<u64>,
+        expected: Option<u64>,
+        options: WriteOptions,
     ) -> Result<Stored, NodeError> {
         let slot = Slot::new(signed_key(owner.node_id(), salt), Kind::Signed);
         // Two concurrent writes of the same value could sign the same record, and both would succeed.
@@ -133,21 +38,26 @@ impl Node {
         let mut before = self
             .newest_or_cached(slot, self.inner.config.read_quorum())
             .await?;
-        if options.expected > Some(version_of(&before)) {
+        if expected > Some(version_of(&before)) {
             // The expected version may have reached only a few holders.
             before = self.newest(slot, usize::MAX).await?.record;
         }
         let current = version_of(&before);
-        if options.expected.is_some_and(|expected| expected != current) {
+        if expected.is_some_and(|expected| expected != current) {
             return Err(NodeError::Conflict { current });
         }
         let rules = &self.inner.rules;
         let now = self.now();
-        let mut draft = next_version(before.as_ref(), salt, value, options.put.ttl, rules, now);
+        let mut draft = next_version(
+            before.as_ref(),
+            salt,
+            value,
+            options.ttl_or_default(),
+            rules,
+            now,
+        );
         let clock = self.inner.environment.wall_clock();
-        draft.version = options
-            .version
-            .unwrap_or_else(|| next_version_number(current, clock));
+        draft.version = version.unwrap_or_else(|| next_version_number(current, clock));
         let record = Record::signed(owner, &draft, rules, now)?;
         if before
             .as_ref()
@@ -157,11 +67,9 @@ impl Node {
         }
         // Lease a tombstone. Otherwise this node would republish an older leased version, which
         // would outlive the tombstone.
-        let put = options
-            .put
-            .republish(options.put.republish || value.is_none());
+        let put = options.republish(options.republish || value.is_none());
         let pending = self.prepare_write(&record, put).await?;
-        let written = self.send_version(&record, options.expected, put).await;
+        let written = self.send_version(&record, expected, put).await;
         let mut stored = pending.finish(written).await?;
         stored.previous = before
             .filter(|before| before.is_live(now))
@@ -175,7 +83,7 @@ impl Node {
         &self,
         record: &Record,
         expected: Option<u64>,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<Stored, NodeError> {
         let written = self.send_write(record, expected, options).await?;
         let reported = written.votes.reported_version;
@@ -214,33 +122,21 @@ impl Node {
         }
     }
 
-    /// The newest version of the record of `owner` under `salt` that a quorum of its holders has;
-    /// `None` if there is none or it was deleted. Holders of older versions are repaired.
-    ///
-    /// Reads through one node never go back: if the quorum has an older version than this node has
-    /// seen, the newer one is returned, and stored again at most once a minute. This holds for the
-    /// 1,024 records (4 MiB) read or written last, until the node stops.
-    ///
-    /// # Errors
-    /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key
-    /// or the owner is on this node's deny list, [`NodeError::Undecided`].
-    pub async fn get_mutable(
-        &self,
-        owner: &PublicKey,
-        salt: &[u8],
-    ) -> Result<Option<MutableValue>, NodeError> {
-        if self
-            .inner
-            .policy
-            .denied()
-            .contains_publisher(NodeId::from_public_key(owner))
-        {
+    /// Fails if the owner of a record is on the deny list.
+    pub(super) fn check_publisher(&self, owner: NodeId) -> Result<(), NodeError> {
+        if self.inner.policy.denied().contains_publisher(owner) {
             return Err(Refusal::new("the publisher is on the deny list").into());
         }
-        let key = signed_key(NodeId::from_public_key(owner), salt);
+        Ok(())
+    }
+
+    pub(super) async fn read_signed(
+        &self,
+        key: Key,
+        quorum: Option<usize>,
+    ) -> Result<NewestVersion, NodeError> {
         let slot = Slot::new(key, Kind::Signed);
-        let newest = self.newest(slot, self.inner.config.read_quorum()).await?;
-        Ok(newest.version(self.now()))
+        self.newest(slot, self.read_quorum(quorum)).await
     }
 
     /// The newest version that this node or `quorum` holders have (all holders, if there are
@@ -306,7 +202,9 @@ impl Node {
         }
         let node = self.clone();
         tokio::spawn(async move {
-            let repair = node.send_write(&record, None, PutOptions::default()).await;
+            let repair = node
+                .send_write(&record, None, WriteOptions::default())
+                .await;
             tracing::debug!(key = %record.key(), repaired = repair.is_ok(), "holders had an older version than this node");
         });
     }
@@ -323,18 +221,19 @@ impl Node {
 
 impl NewestVersion {
     /// The version, unless it is a tombstone or has expired.
-    pub(super) fn version(&self, now: UnixTime) -> Option<MutableValue> {
+    pub(super) fn version(&self, now: UnixTime) -> Option<SignedValue> {
         let record = self.record.as_ref()?;
         record
             .author()
             .filter(|_| record.is_live(now))
-            .map(|owner| MutableValue {
+            .map(|owner| SignedValue {
                 value: record.value(),
                 version: record.version(),
                 owner,
                 expires: record.end(),
                 holders: self.holders,
                 stats: self.stats,
+                is_confirmed: super::records::IS_CONFIRMED,
             })
     }
 }

@@ -10,12 +10,10 @@ mod refresh;
 mod subscriptions;
 mod view;
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::stream::{self, BoxStream, Stream, StreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _};
 use kad_core::record::{Slot, version_order};
 use kad_core::{Key, Kind, Listing, NodeId, Record, UnixTime};
 use tokio::sync::{mpsc, watch};
@@ -24,37 +22,17 @@ use self::refresh::Refresher;
 pub(crate) use self::subscriptions::Subscriptions;
 use self::view::View;
 use super::signed::NewestVersion;
-use super::{MutableValue, Node, Provider};
-use crate::NodeError;
+use super::{Node, Pair, Provider, SignedValue};
 use crate::tasks::TaskGuard;
+use crate::{Entry, NodeError};
 
 /// The longest wait for an expiry. Timers do not follow the wall clock when it is set, or while the
 /// machine sleeps.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Options of a watch.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct WatchOptions {
-    /// Report only versions greater than this. Default 0: the current version comes first. If this is
-    /// not 0 and the record has no version, the watch reports that this version has expired.
-    ///
-    /// Concurrent writers can sign the same version number. If the consumer has seen the loser, it
-    /// gets the winner only by resuming after a smaller number.
-    pub after: u64,
-}
-
-impl WatchOptions {
-    /// Sets `after`.
-    #[must_use]
-    pub fn after(self, after: u64) -> Self {
-        Self { after }
-    }
-}
-
-/// A change of a watched record: of a signed record, or of a key-value [`Pair`](crate::Pair).
+/// A change of a watched record: of a signed record, or of a key-value [`Pair`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change<T = MutableValue> {
+pub enum Change<T = SignedValue> {
     /// The record has a newer version, or was republished after it had expired.
     Written(T),
     /// The record was deleted. A later version may follow.
@@ -72,7 +50,7 @@ pub enum Change<T = MutableValue> {
 
 impl Change {
     /// The change to a record that was found; `None` if there is no record, or if it has ended.
-    fn of(newest: &NewestVersion, now: UnixTime) -> Option<Self> {
+    pub(super) fn of(newest: &NewestVersion, now: UnixTime) -> Option<Self> {
         match newest.record.as_ref()? {
             record if record.is_tombstone() => Some(Self::Deleted {
                 version: record.version(),
@@ -81,7 +59,7 @@ impl Change {
         }
     }
 
-    fn map<T>(self, convert: fn(MutableValue) -> T) -> Change<T> {
+    fn map<T>(self, convert: fn(SignedValue) -> T) -> Change<T> {
         match self {
             Self::Written(value) => Change::Written(convert(value)),
             Self::Deleted { version } => Change::Deleted { version },
@@ -99,62 +77,34 @@ impl Change {
     }
 }
 
-/// The newer versions of a record, in order; see [`Node::watch`]. It starts when the first
-/// item is awaited. A slow consumer or a fast writer may skip intermediate versions, but never the
-/// newest version.
-pub struct Watch<T = MutableValue>(BoxStream<'static, Result<Change<T>, NodeError>>);
-
-impl<T> Watch<T> {
-    /// The next change; `None` once the node has stopped. If the future is dropped, the next call
-    /// returns the change.
-    ///
-    /// # Errors
-    /// The error of a failed read. The watch continues with the next call.
-    pub async fn next(&mut self) -> Option<Result<Change<T>, NodeError>> {
-        self.0.next().await
-    }
-}
-
-impl<T> Stream for Watch<T> {
-    type Item = Result<Change<T>, NodeError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
-    }
-}
-
-impl<T> std::fmt::Debug for Watch<T> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Watch").finish_non_exhaustive()
+impl Change<Pair> {
+    /// The version.
+    #[must_use]
+    pub const fn version(&self) -> u64 {
+        match self {
+            Self::Written(pair) => pair.version,
+            Self::Deleted { version } | Self::Expired { version } => *version,
+        }
     }
 }
 
 impl Node {
-    /// Like [`get_mutable`](Self::get_mutable), by the [key](crate::signed_key) of the record. It
-    /// also reports a deletion.
-    ///
-    /// # Errors
-    /// As for [`get_mutable`](Self::get_mutable).
-    pub async fn read_mutable(&self, key: Key) -> Result<Option<Change>, NodeError> {
-        Ok(Change::of(
-            &self
-                .newest(
-                    Slot::new(key, Kind::Signed),
-                    self.inner.config.read_quorum(),
-                )
-                .await?,
-            self.now(),
-        ))
+    /// Watches the entries of a typed record.
+    pub(super) fn watch_entries(
+        &self,
+        key: Key,
+        kind: Kind,
+    ) -> BoxStream<'static, Result<Listing<Entry>, NodeError>> {
+        let to_entries = |node: &Self, records: Vec<&Record>| {
+            let to_entry = |record| node.inner.policy.entry(record);
+            records.into_iter().map(to_entry).collect()
+        };
+        let identity = |entry: &Entry| (entry.subkey, entry.value.clone());
+        self.watch_list(key, kind, to_entries, identity)
     }
 
-    /// Watches the providers of a key: yields the current list, and another list as soon as a
-    /// provider appears, withdraws, expires, or changes its address or payload. Of more than
-    /// `count` providers, it lists a random but stable choice. While the key has more providers than
-    /// its holders keep, the list is not complete, and changes may arrive up to a minute late.
-    ///
-    /// It works like [`watch`](Self::watch), continues after errors, and ends with the node.
-    /// Dropping the future of an item loses no change.
-    pub fn watch_providers(
+    /// Watches a random but stable choice of at most `count` providers of a key.
+    pub(super) fn watch_providers(
         &self,
         key: Key,
         count: usize,
@@ -182,7 +132,7 @@ impl Node {
 
     /// Yields the items that `to_items` makes of the live records under a key, whenever the
     /// `identity` of an item or the completeness of the list changes.
-    pub(super) fn watch_list<T: Send + 'static, I: PartialEq + Send + 'static>(
+    fn watch_list<T: Send + 'static, I: PartialEq + Send + 'static>(
         &self,
         key: Key,
         kind: Kind,
@@ -200,50 +150,23 @@ impl Node {
                 return None;
             }
             last = state;
-            Some(Listing { items, is_complete })
+            Some(Listing {
+                items,
+                is_complete,
+                is_confirmed: super::records::IS_CONFIRMED,
+            })
         })
-    }
-
-    /// Watches the signed record with this key ([`signed_key`](crate::signed_key) of an owner
-    /// and a salt): reports the current version, then each newer one, deletions and expiries. A version
-    /// that is only signed again with another expiry is no change.
-    ///
-    /// The record need not exist yet. A request waits at three of its holders, and the first holder
-    /// that stores a new version sends it. All watches of a node share one request for each holder,
-    /// and at most half of its connections. If no holder is available, the node logs a warning, and
-    /// reads the record at least once a minute.
-    ///
-    /// The watch keeps the node alive until it is dropped, and ends after a
-    /// [`shutdown`](Self::shutdown).
-    ///
-    /// ```
-    /// # use kad_dht as kad_node;
-    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// use kad_node::{Change, MutableOptions, Node, WatchOptions, signed_key};
-    ///
-    /// let node = Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
-    /// node.put_mutable(node.keypair(), b"status", "idle", MutableOptions::default().expected(0)).await?;
-    ///
-    /// let mut changes = node.watch(signed_key(node.id(), b"status"), WatchOptions::default());
-    /// assert!(matches!(changes.next().await, Some(Ok(Change::Written(version))) if version.value == "idle"));
-    /// # node.shutdown().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    #[must_use]
-    pub fn watch(&self, key: Key, options: WatchOptions) -> Watch {
-        self.watch_slot(Slot::new(key, Kind::Signed), options, |value| value)
     }
 
     /// Watches a record without subkeys.
     pub(super) fn watch_slot<T: Send + 'static>(
         &self,
         slot: Slot,
-        options: WatchOptions,
-        convert: fn(MutableValue) -> T,
-    ) -> Watch<T> {
-        let mut reported = Reported::Before(options.after);
-        Watch(self.observe(slot.key, slot.kind, move |node, view, now| {
+        after: u64,
+        convert: fn(SignedValue) -> T,
+    ) -> BoxStream<'static, Result<Change<T>, NodeError>> {
+        let mut reported = Reported::Before(after);
+        self.observe(slot.key, slot.kind, move |node, view, now| {
             let record = view.records().next().filter(|record| record.expiry() > now);
             if let Some(record) = record {
                 // A later read through this node must not return an older version.
@@ -256,7 +179,7 @@ impl Node {
                 stats,
             };
             Some(reported.update(newest, now)?.map(convert))
-        }))
+        })
     }
 
     /// Yields what `report` returns after each change or expiry of the records under a key.

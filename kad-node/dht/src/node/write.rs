@@ -8,10 +8,9 @@ use kad_core::limits::Source;
 use kad_core::outcome::{self, QueryStats, Votes};
 use kad_core::record::{MAX_RECORD, MIN_REPUBLISH_TTL, ReplicaClass, Slot, is_republishable};
 use kad_core::{
-    Command, ErrorChain, Key, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict,
+    Command, ErrorChain, Kind, QueryError, QueryId, Record, RecordError, UnixTime, Verdict,
 };
 use kad_net::quic::NodeAddress;
-use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, oneshot};
 
 use super::{DEFAULT_TTL, Node, ReplicaCount, Stored};
@@ -22,77 +21,64 @@ use crate::engine::driver::DriverCommand;
 /// signatures.
 pub(super) const MAX_BUFFERED: usize = 16_384;
 
-/// Options of a put.
+/// The options of a write of any kind, as the methods of [`Put`](crate::Put) set them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PutOptions {
-    /// TTL of the record. Default 24 h; the maximum is set by the network, 7 days by default.
-    ///
-    /// With [`republish`](Self::republish), records are republished with the same TTL, immutable
-    /// values with at least 24 h, so other nodes have them for half of it or more after this node
-    /// has gone.
-    pub ttl: Duration,
-    /// Whether to republish the record: this node takes a *lease* on it, keeps a replica, and
-    /// stores it again before it expires. Default false. If it cannot, the put fails with
-    /// [`NodeError::StoreFull`] or [`NodeError::NotLeased`] as its [reason](NodeError::reason),
-    /// even if other nodes have stored the record. With a `ttl` below 10 s the put fails with
-    /// [`NodeError::TtlTooShort`], and nothing is stored.
-    ///
-    /// The node republishes immutable values, records of its own key and of its
-    /// [signers](crate::Builder::signer), and typed records whose type returns
-    /// [fresh values](crate::RecordType::republish). A put that should lease another record fails
-    /// with [`NodeError::NotRepublishable`]. A put that fails adds no lease, and ends none.
+pub struct WriteOptions {
+    /// The [TTL](crate::Put::ttl); `None` for the default of the kind.
+    pub ttl: Option<Duration>,
+    /// Whether this node [republishes](crate::Put::republish) the record.
     pub republish: bool,
-    /// The nodes that must acknowledge the record. Default `None`: the put needs a majority of
-    /// the [replica set](ReplicaCount::replication_factor), and a deletion or a withdrawal
-    /// needs one replica.
-    pub min_replicas: Option<usize>,
+    /// The [acknowledgements](crate::Put::quorum) that the write needs; `None` for the default.
+    pub quorum: Option<usize>,
     /// Limit on the replication factor. The record still gets all replicas of its own class, but
     /// needs only these to count as complete. Default [`ReplicaClass::All`]. For a record that
     /// refers to chunks, [`ReplicaClass::Chunk`] asks for no more replicas than the chunks have.
     pub replication_factor: ReplicaClass,
-    /// Whether to wait for the answers of all k closest nodes. Default false: the put succeeds once
-    /// three quarters of them ([`Config::write_quorum`](kad_core::Config::write_quorum)), or
-    /// `min_replicas` if that is more, have acknowledged it, and continues in the background.
+    /// Whether the write [waits](crate::Put::wait_for_all) for the whole replica set.
     pub wait_for_all: bool,
 }
 
-impl Default for PutOptions {
+impl Default for WriteOptions {
     fn default() -> Self {
         Self {
-            ttl: DEFAULT_TTL,
+            ttl: None,
             republish: false,
-            min_replicas: None,
+            quorum: None,
             replication_factor: ReplicaClass::All,
             wait_for_all: false,
         }
     }
 }
 
-impl PutOptions {
+impl WriteOptions {
     /// Checks that a leased record lives long enough to be republished in time.
     pub(super) fn check(self) -> Result<(), NodeError> {
         let min = MIN_REPUBLISH_TTL;
-        if self.republish && self.ttl < min {
+        if self.republish && self.ttl_or_default() < min {
             return Err(NodeError::TtlTooShort { min });
         }
         Ok(())
     }
 
+    /// The TTL, or else [`DEFAULT_TTL`].
+    #[must_use]
+    pub fn ttl_or_default(self) -> Duration {
+        self.ttl.unwrap_or(DEFAULT_TTL)
+    }
+
     /// Sets `ttl`.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
+        let ttl = Some(ttl);
         Self { ttl, ..self }
     }
 
-    /// Sets `min_replicas`.
+    /// Sets `quorum`.
     #[must_use]
-    pub fn min_replicas(self, min_replicas: impl Into<Option<usize>>) -> Self {
-        let min_replicas = min_replicas.into();
-        Self {
-            min_replicas,
-            ..self
-        }
+    pub fn quorum(self, quorum: impl Into<Option<usize>>) -> Self {
+        let quorum = quorum.into();
+        Self { quorum, ..self }
     }
 
     /// Sets `replication_factor`.
@@ -180,12 +166,12 @@ impl PendingWrite<'_> {
 }
 
 impl Node {
-    /// Stores a complete record, for example a record that another program has signed. Its own
-    /// expiry applies instead of [`PutOptions::ttl`].
-    ///
-    /// # Errors
-    /// As for [`put_mutable`](Self::put_mutable).
-    pub async fn store(&self, record: Record, options: PutOptions) -> Result<Stored, NodeError> {
+    /// Stores a complete record, which has its own expiry.
+    pub(super) async fn store(
+        &self,
+        record: Record,
+        options: WriteOptions,
+    ) -> Result<Stored, NodeError> {
         let _guard = match record.kind() {
             Kind::Immutable => None,
             _ => Some(self.begin_write(record.slot()).await?),
@@ -210,7 +196,7 @@ impl Node {
     pub(super) async fn publish(
         &self,
         record: &Record,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<Stored, NodeError> {
         let pending = self.prepare_write(record, options).await?;
         let written = self.send_write(record, None, options).await;
@@ -221,10 +207,10 @@ impl Node {
     pub(super) async fn prepare_write(
         &self,
         record: &Record,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<PendingWrite<'_>, NodeError> {
         let pending = self.check_record(record, options).await?;
-        if options.min_replicas.is_none() {
+        if options.quorum.is_none() {
             for application in &self.inner.applications {
                 application.before_write(self).await?;
             }
@@ -236,7 +222,7 @@ impl Node {
     pub(super) async fn check_record(
         &self,
         record: &Record,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<PendingWrite<'_>, NodeError> {
         options.check()?;
         let slot = record.slot();
@@ -281,7 +267,7 @@ impl Node {
         &self,
         record: &Record,
         expected: Option<u64>,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<WriteOutcome, NodeError> {
         let config = &self.inner.config;
         let command = Command::Store {
@@ -295,7 +281,7 @@ impl Node {
             } else {
                 config
                     .scale_to(record.replicas(), config.write_quorum())
-                    .max(options.min_replicas.unwrap_or(1))
+                    .max(options.quorum.unwrap_or(1))
             },
         };
         let written = self.inner.engine.query(command).await;
@@ -318,7 +304,7 @@ impl Node {
     pub(super) fn write_outcome(
         &self,
         record: &Record,
-        options: PutOptions,
+        options: WriteOptions,
         outcome: outcome::Stored<NodeAddress>,
         query: QueryId,
         stats: QueryStats,
@@ -333,7 +319,7 @@ impl Node {
                 replicas: self.count_replicas(&outcome, record.replicas(), options),
                 holders: outcome.holders,
                 local: outcome.local,
-                refused: outcome.refused.len(),
+
                 version: record.version(),
                 previous: None,
                 is_superseded: false,
@@ -342,8 +328,8 @@ impl Node {
                 query,
             },
             // A removal must work when the network is in trouble, and repair spreads it.
-            min_replicas: options
-                .min_replicas
+            quorum: options
+                .quorum
                 .or_else(|| record.is_tombstone().then_some(1)),
             leased: outcome.leased,
         }
@@ -353,39 +339,13 @@ impl Node {
         &self,
         outcome: &outcome::Stored<NodeAddress>,
         replicas: ReplicaClass,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> ReplicaCount {
         let config = &self.inner.config;
         let configured = config
             .replicas(replicas)
             .min(config.replicas(options.replication_factor));
         ReplicaCount::new(outcome, self.network_kind(), configured)
-    }
-
-    /// Ends this node's leases of all kinds of record under a key. The records are no longer
-    /// republished, and stay until they expire. Returns their number. A record that an application
-    /// still needs, such as a part of a pinned file, stays leased and does not count.
-    ///
-    /// The key of a key-value pair or a typed record is the [`topic_key`](crate::topic_key) of its
-    /// chosen key.
-    ///
-    /// # Errors
-    /// [`NodeError::Store`]; it works on a full disk.
-    pub async fn stop_republishing(&self, key: Key) -> Result<usize, NodeError> {
-        let slots = self
-            .read_store(move |reader| leased_slots(reader, key))
-            .await?;
-        self.inner.storage.stop_republishing(slots).await
-    }
-
-    /// Ends this node's lease of one record, which stays until it expires. Returns false if the
-    /// record is not [leased](Self::leases), or if an application needs the lease.
-    ///
-    /// # Errors
-    /// [`NodeError::Store`]; it works on a full disk.
-    pub async fn end_lease(&self, slot: Slot) -> Result<bool, NodeError> {
-        let ended = self.inner.storage.stop_republishing(vec![slot]).await?;
-        Ok(ended > 0)
     }
 
     /// Leases a record without publishing it before `due`.
@@ -405,19 +365,6 @@ impl Node {
     }
 }
 
-fn leased_slots(reader: &Reader, key: Key) -> Result<Vec<Slot>, StoreError> {
-    let mut slots = Vec::new();
-    let mut scan = Scan::keys(key, key, MAX_PAGE_RECORDS).leased();
-    loop {
-        let (entries, next) = reader.entries(&scan)?;
-        slots.extend(entries.into_iter().map(|(slot, _)| slot));
-        match next {
-            Some(next) => scan = scan.after(next),
-            None => return Ok(slots),
-        }
-    }
-}
-
 /// The verdicts on a write, before they are checked.
 pub(super) struct WriteOutcome {
     pub(super) stored: Stored,
@@ -425,7 +372,7 @@ pub(super) struct WriteOutcome {
     /// The nodes for whose clocks the record is too far ahead.
     pub(super) from_the_future: usize,
     /// The acknowledgements that the write needs, if not a majority of the replica set.
-    min_replicas: Option<usize>,
+    quorum: Option<usize>,
     /// The verdict of this node's store, if the record was to be leased.
     leased: Option<Verdict>,
 }
@@ -462,7 +409,7 @@ impl WriteOutcome {
         self.leased.map_or(Ok(()), check_leased)?;
         self.stored
             .replicas
-            .check(self.min_replicas)?
+            .check(self.quorum)?
             .check(Some(quorum))?;
         Ok(self.stored)
     }

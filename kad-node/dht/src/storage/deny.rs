@@ -13,10 +13,9 @@
 //! ```
 
 use std::collections::{BTreeSet, HashSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::{fs, io};
 
 use kad_core::record::RawRecord;
 use kad_core::{BanTarget, Key, NodeId, ParseIdError, PublicKey, Record};
@@ -31,7 +30,7 @@ const MAX_BYTES: u64 = 16 << 20;
 /// [`Builder::deny_list`](crate::Builder::deny_list).
 ///
 /// The text form has one entry per line: `KEY` or `key KEY` denies a key, and `publisher PUBLIC_KEY`
-/// all records of a publisher. `ban NODE_ID`, `ban IP` or `ban IP/LENGTH` [bans](crate::Node::ban)
+/// all records of a publisher. `ban NODE_ID`, `ban IP` or `ban IP/LENGTH` [bans](crate::peers::Peers::ban)
 /// peers for as long as they are listed. `node NODE_ID` denies the records of a node, and bans it.
 /// Keys and ids have 64 hexadecimal digits. `#` begins a comment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

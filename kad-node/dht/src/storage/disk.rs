@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kad_store::DiskBudget;
 
-use crate::DiskSpace;
+use crate::local_store::DiskSpace;
 
 /// New data leaves 1 GB of the disk free, or a twentieth of a disk of less than 20 GB. Small signed
 /// records leave half as much.

@@ -50,7 +50,7 @@ pub trait StoreHooks: Send + Sync + 'static {
         Ok(())
     }
 
-    /// [`Node::end_lease`](crate::Node::end_lease) or `stop_republishing` is about to end a lease.
+    /// [`LocalStore::end_lease`](crate::local_store::LocalStore::end_lease) or `stop_republishing` is about to end a lease.
     /// Returns false if the application needs the record.
     fn on_lease_end(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
         Ok(true)

@@ -28,7 +28,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::validator::{Decision, Entry, GuardedValidator, RecordOrigin};
-use crate::{DenyList, NodeError};
+use crate::NodeError;
+use crate::local_store::DenyList;
 
 /// Refused records, and postponed records, that repair skips although peers offer them. When a list
 /// is full, the oldest record is dropped, and may be fetched once more.

@@ -13,7 +13,7 @@ use kad_store::{Limits, MemoryBackend, Reader};
 use kad_test_support::observed::{Call, Observed};
 
 use super::*;
-use crate::DenyList;
+use crate::local_store::DenyList;
 use crate::storage::hooks::StoreHooks;
 
 fn rules() -> Rules {

@@ -22,13 +22,13 @@ pub const VALIDATION_DEADLINE: Duration = Duration::from_secs(2);
 ///
 /// The validator gets each verified record that the application writes or reads, from peers and from
 /// the local store, and each record that the node is to store for others. It gets neither peer
-/// records nor the [shared set](crate::ReplicaClass::Shared) of a closed network. It is called from
+/// records nor the [shared set](crate::local_store::ReplicaClass::Shared) of a closed network. It is called from
 /// several tasks concurrently, and again for each replica of a record, so keep a cache for slow
 /// lookups. It must not block its thread.
 ///
 /// | decision | a write of the application | a record to store | a read or a watch |
 /// |---|---|---|---|
-/// | [`Refuse`](Decision::Refuse) | [`NodeError::Denied`](crate::NodeError::Denied) | refused; repair fetches it once, and again after [`revalidate`](crate::Node::revalidate) or 4,096 further refusals | the record counts as absent |
+/// | [`Refuse`](Decision::Refuse) | [`NodeError::Denied`](crate::NodeError::Denied) | refused; repair fetches it once, and again after [`revalidate`](crate::local_store::LocalStore::revalidate) or 4,096 further refusals | the record counts as absent |
 /// | [`Later`](Decision::Later) | [`NodeError::Undecided`](crate::NodeError::Undecided) | not acknowledged; repair fetches it after 5 s, and then with pauses of up to 10 min | a list is not complete; a read of one value fails with `Undecided` unless it finds an accepted version |
 ///
 /// A panic, or no decision within [`VALIDATION_DEADLINE`], counts as `Later`. Stored records stay
@@ -36,7 +36,7 @@ pub const VALIDATION_DEADLINE: Duration = Duration::from_secs(2);
 ///
 /// ```
 /// # use kad_dht as kad_node;
-/// use kad_node::{Decision, Entry, Kind, KvOptions, Node, RecordOrigin, Validator};
+/// use kad_node::{Decision, Entry, Kind, Node, RecordOrigin, Validator};
 ///
 /// /// Key-value pairs under `port/` hold a port number.
 /// struct Ports;
@@ -53,7 +53,7 @@ pub const VALIDATION_DEADLINE: Duration = Duration::from_secs(2);
 ///
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let node = Node::builder().listen("127.0.0.1:0".parse()?).validator(Ports).spawn().await?;
-/// let put = node.kv().put("port/http", "eighty", KvOptions::default()).await;
+/// let put = node.put("port/http", "eighty").await;
 /// assert!(put.is_err_and(|error| error.to_string().contains("two bytes")));
 /// # node.shutdown().await?;
 /// # Ok(())

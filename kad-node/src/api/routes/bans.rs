@@ -10,7 +10,7 @@ use crate::api::extract::{Path, Query};
 use crate::api::types::{Ban, BanQuery, Bans, Code, Problem, Timestamp};
 
 pub(super) async fn list(State(api): State<Api>) -> Json<Bans> {
-    let bans = api.node.bans().into_iter().map(describe).collect();
+    let bans = api.node.peers().bans().into_iter().map(describe).collect();
     Json(Bans { bans })
 }
 
@@ -22,12 +22,19 @@ pub(super) async fn add(
     if target == api.node.id().into() {
         return Err(Problem::invalid("a node cannot ban itself"));
     }
-    Ok(Json(describe(api.node.ban(target, query.ttl.0).await?)))
+    Ok(Json(describe(
+        api.node.peers().ban(target, query.ttl.0).await?,
+    )))
 }
 
 pub(super) async fn remove(State(api): State<Api>, Path(target): Path<BanTarget>) -> Reply<Ban> {
-    let ban = api.node.bans().into_iter().find(|ban| ban.target == target);
-    let was_banned = api.node.unban(target).await?;
+    let ban = api
+        .node
+        .peers()
+        .bans()
+        .into_iter()
+        .find(|ban| ban.target == target);
+    let was_banned = api.node.peers().unban(target).await?;
     match ban {
         Some(ban) if was_banned => Ok(Json(describe(ban))),
         _ => Err(Problem::new(Code::NotFound, format!("{target} has no timed ban")).with_hint(
@@ -37,7 +44,7 @@ pub(super) async fn remove(State(api): State<Api>, Path(target): Path<BanTarget>
     }
 }
 
-fn describe(ban: crate::Ban) -> Ban {
+fn describe(ban: crate::peers::Ban) -> Ban {
     Ban {
         target: ban.target.to_string(),
         expires: Timestamp(ban.until),

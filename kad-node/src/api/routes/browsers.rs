@@ -20,7 +20,7 @@ use crate::api::server::Connection;
 use crate::api::types::{
     Code, DashboardAddress, DashboardQuery, Link, ListingQuery, Problem, SECRET_HEADER, Session,
 };
-use crate::api::{Access, Api, Hosts, serve};
+use crate::api::{Api, ApiAccess, Hosts, serve};
 
 pub(super) async fn open_dashboard(
     State(api): State<Api>,
@@ -65,7 +65,7 @@ pub(super) async fn open_dashboard(
 fn spawn_listener(api: &Api, socket: TcpListener) -> io::Result<(SocketAddr, AbortHandle)> {
     let address = socket.local_addr()?;
     let node = api.node.clone();
-    let router = api.authenticated_router(Access::sessions_only(Hosts::new(address.ip(), [])));
+    let router = api.authenticated_router(ApiAccess::sessions_only(Hosts::new(address.ip(), [])));
     let task = tokio::spawn(async move {
         tokio::select! {
             () = serve(socket, router) => {}

@@ -25,7 +25,7 @@ use crate::api::turns::{Turn, within_pause};
 use crate::api::types::{
     self, Code, Listing, ListingQuery, Problem, PutFileQuery, StoredFile, Timestamp, WriteQuery,
 };
-use crate::files::directory::{Directory, Entry, EntryKind};
+use crate::files::directory::{Directory, DirectoryEntry, EntryKind};
 use crate::files::pins::MAX_KEEP;
 use crate::files::{DEFAULT_PARALLEL, Name, PutFileOptions};
 use crate::unstable::secrets;
@@ -62,7 +62,7 @@ pub(super) async fn put(
     let write = WriteQuery {
         ttl: query.ttl,
         republish: needs_pin.then_some(true),
-        min_replicas: query.min_replicas,
+        quorum: query.quorum,
     };
     let put = api.put_options(&write, DEFAULT_TTL)?;
     // A node that is still joining would count too few storing nodes. If joining fails, the put
@@ -86,7 +86,10 @@ pub(super) async fn put(
 
     let mut options = PutFileOptions::default()
         .secret(secret)
-        .put(put)
+        .ttl(put.ttl)
+        .pin(put.republish)
+        .quorum(put.quorum)
+        .wait_for_all(true)
         .encrypt(query.encrypt)
         .size(
             header(&headers, CONTENT_LENGTH)
@@ -265,8 +268,8 @@ fn list(
     })
 }
 
-impl From<Entry> for types::Entry {
-    fn from(entry: Entry) -> Self {
+impl From<DirectoryEntry> for types::Entry {
+    fn from(entry: DirectoryEntry) -> Self {
         Self {
             name: String::from_utf8_lossy(entry.name()).into(),
             encoded_name: encode(entry.name()),

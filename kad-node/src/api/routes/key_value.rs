@@ -12,11 +12,11 @@ use kad_core::record::{MAX_SIGNED_VALUE, chosen_key};
 use percent_encoding::percent_decode_str;
 
 use super::records::{describe, etag, last_event_id, respond_with_events, respond_with_value};
+use crate::Stored;
 use crate::api::Api;
 use crate::api::extract::{NoParameters, Query, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{Code, Problem, Record, WRITER_HEADER, WriteQuery, Written};
-use crate::{KvOptions, Stored, WatchOptions};
 
 /// The key at the end of a path: any bytes, percent-encoded. Its slashes need not be encoded.
 pub(super) struct KeyPath(Vec<u8>);
@@ -40,7 +40,7 @@ pub(super) async fn get(
     KeyPath(key): KeyPath,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let Some(pair) = api.node.kv().get(&key).await? else {
+    let Some(pair) = api.node.get(&key).await? else {
         let detail = "the key has no value: it was never written, was deleted, or has expired";
         return Err(Problem::new(Code::NotFound, detail));
     };
@@ -60,8 +60,7 @@ pub(super) async fn watch(
     connection: Connection,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let options = WatchOptions::default().after(last_event_id(&headers)?);
-    let changes = api.node.kv().watch(&key, options)?;
+    let changes = api.node.watch(&key)?.after(last_event_id(&headers)?);
     let key = chosen_key(&key);
     let records = changes.map_ok(move |change| {
         describe(key, change, |pair| Record {
@@ -83,12 +82,7 @@ pub(super) async fn put(
     let rules = api.node.rules();
     let value = small_body(body, MAX_SIGNED_VALUE.min(rules.max_value)).await?;
     let put = api.write_options(&query, rules.max_ttl).await?;
-    let options = KvOptions::default()
-        .ttl(put.ttl)
-        .republish(put.republish)
-        .min_replicas(put.min_replicas)
-        .wait_for_all(put.wait_for_all);
-    let stored = api.node.kv().put(&key, value, options).await?;
+    let stored = put.apply(api.node.put(&key, value)).await?;
     Ok(respond(&api, &key, &stored, put.republish))
 }
 
@@ -100,7 +94,7 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     check_unconditional(&headers)?;
     api.prepare_write().await?;
-    let stored = api.node.kv().delete(&key).await?;
+    let stored = api.node.delete(&key).wait_for_all().await?;
     Ok(respond(&api, &key, &stored, false))
 }
 

@@ -22,9 +22,9 @@ pub(super) async fn list(
     let mut entries = match query.after {
         Some(after) => {
             let after: Key = parse("after", &after)?;
-            api.node.leases((Excluded(after), Unbounded))
+            api.node.local_store().leases((Excluded(after), Unbounded))
         }
-        None => api.node.leases(..),
+        None => api.node.local_store().leases(..),
     };
 
     let mut leases = Vec::new();
@@ -42,7 +42,12 @@ pub(super) async fn list(
 }
 
 pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<Leases> {
-    let entries: Vec<Entry> = api.node.leases(key..=key).try_collect().await?;
+    let entries: Vec<Entry> = api
+        .node
+        .local_store()
+        .leases(key..=key)
+        .try_collect()
+        .await?;
     if entries.is_empty() {
         let problem = Problem::new(
             Code::NotFound,
@@ -55,7 +60,7 @@ pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<L
 
     let mut leases = Vec::new();
     for entry in &entries {
-        if api.node.end_lease(entry.slot()).await? {
+        if api.node.local_store().end_lease(entry.slot()).await? {
             leases.extend(describe(entry));
         }
     }

@@ -28,7 +28,7 @@ const KINDS: [Kind; 3] = [Kind::Immutable, Kind::KeyValue, Kind::Provider];
 pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -> Reply<Lookup> {
     let node = &api.node;
     let (key, target) = resolve(node, &target).await?;
-    let (traced, stats) = node.trace(key).await?;
+    let (traced, stats) = node.diagnostics().trace(key).await?;
     // If no peer has answered, the trace is the result.
     let (found, others, records): (Option<_>, Vec<_>, Vec<_>) = if traced.closest.is_empty() {
         Default::default()
@@ -38,8 +38,8 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
             .filter(|kind| node.rules().types.contains(*kind));
         tokio::try_join!(
             node.find_node(NodeId::from_bytes(key.to_bytes())),
-            try_join_all(kinds.map(|kind| node.holders(key, kind))),
-            node.holders(key, Kind::Signed),
+            try_join_all(kinds.map(|kind| node.diagnostics().holders(key, kind))),
+            node.diagnostics().holders(key, Kind::Signed),
         )?
     };
     // A lookup does not return its own node, and a member has no peer record.
@@ -100,7 +100,7 @@ async fn resolve(node: &AppNode, text: &str) -> Result<(Key, LookupTarget), Prob
         let owner = owner.map(|owner| node.members().resolve(&owner.parse().ok()?).ok());
         match owner {
             Some(Some(owner)) => return Ok((name.key(owner), LookupTarget::Name)),
-            None if matches!(node.read_mutable(own).await, Ok(Some(_))) => {
+            None if matches!(node.signed().get_by_key(own).await, Ok(Some(_))) => {
                 return Ok((own, LookupTarget::Name));
             }
             _ => {}

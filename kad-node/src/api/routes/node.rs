@@ -22,9 +22,10 @@ use crate::api::types::{
     Alive, Code, Forgotten, Health, HealthState, LeaveQuery, Leaving, Left, MemberState, Peer,
     Peers, PinChange, Problem, Status,
 };
+use crate::cluster::{ForgetError, LeaveError};
 use crate::files::pins::PinFilter;
 use crate::members::NameOrId;
-use crate::{AppNode, ForgetError, LeaveError, NodeAddress, NodeError};
+use crate::{AppNode, NodeAddress, NodeError};
 
 /// The interval of the event `status`.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,13 +57,13 @@ pub(super) async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<H
 }
 
 pub(super) async fn alive(State(Api { node, .. }): State<Api>) -> Reply<Alive> {
-    if let Some(error) = node.store_error() {
+    if let Some(error) = node.local_store().error() {
         return Err(NodeError::Store(error).into());
     }
     Ok(Json(Alive {
         node: named(&node, node.local()),
         mode: mode_of(&node),
-        storage: node.stats().await?.storage.into(),
+        storage: node.diagnostics().stats().await?.storage.into(),
     }))
 }
 
@@ -78,7 +79,7 @@ pub(super) async fn peers(State(api): State<Api>) -> Reply<Peers> {
 }
 
 async fn peers_of(node: &AppNode) -> Result<Peers, NodeError> {
-    let peers = node.peers().await?.into_iter().map(|peer| Peer {
+    let peers = node.peers().list().await?.into_iter().map(|peer| Peer {
         contact: named(node, &peer.contact),
         prefix_bits: peer.contact.id.distance(node.id().to_key()).leading_zeros(),
         round_trip_ms: peer.rtt.map(millis),
@@ -155,12 +156,14 @@ pub(super) async fn events(
 
 pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -> Reply<Forgotten> {
     let id = api.node.members().resolve(&peer)?;
-    let notified = api.node.forget(id).await.map_err(|error| match error {
+    let notified =
+        api.node.cluster().forget(id).await.map_err(|error| {
+            match error {
         ForgetError::Unknown(_) => Problem::new(
             Code::UnknownPeer,
             format!("{peer} is not one of the storing nodes that this node counts"),
         )
-        .with_hint(match api.node.network_kind() {
+        .with_hint(match api.node.diagnostics().network_kind() {
             NetworkKind::Open | NetworkKind::Private => {
                 "this kind of network counts only nodes that answer, so there is nothing to forget"
             }
@@ -172,7 +175,8 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
         }
         ForgetError::Node(error) => error.into(),
         _ => Problem::new(Code::Internal, error),
-    })?;
+    }
+        })?;
     Ok(Json(Forgotten {
         forgotten: id.to_string(),
         notified,
@@ -198,16 +202,16 @@ pub(super) async fn leave(
             .await?
             .pins
             .is_empty();
-    let has_leases = node.leases(..).try_next().await?.is_some();
+    let has_leases = node.local_store().leases(..).try_next().await?.is_some();
 
     let mut sent = 0;
     let mut warnings = Vec::new();
     if query.force {
-        node.leave_now().await?;
+        node.cluster().leave_now().await?;
         let warning = "no record was handed over, so keep the data directory until the other nodes are healthy";
         warnings.push(warning.to_owned());
     } else {
-        let leaving = node.leave(|done| {
+        let leaving = node.cluster().leave(|done| {
             shared.leaving.send_replace(Leaving {
                 verified: done.verified,
                 sent: done.sent,
@@ -244,8 +248,8 @@ pub(super) async fn leave(
 
 /// The warning for a network in which only one storing node answers.
 async fn last_holder_warning(node: &AppNode) -> Result<Option<String>, NodeError> {
-    let peers = node.peers().await?;
-    let mut storing = node.storing_nodes().await?;
+    let peers = node.peers().list().await?;
+    let mut storing = node.cluster().storing_nodes().await?;
     storing.retain(|other| {
         let mut answering = peers.iter().filter(|peer| peer.failures == 0);
         answering.any(|peer| peer.contact.id == other.contact.id)

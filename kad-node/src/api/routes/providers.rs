@@ -19,7 +19,8 @@ use crate::api::status::addresses;
 use crate::api::types::{
     Problem, Provider, Providers, ProvidersQuery, Timestamp, Value, WriteQuery, Written,
 };
-use crate::{AppNode, DEFAULT_TTL, Kind, NodeError, Slot, topic_key};
+use crate::local_store::Slot;
+use crate::{AppNode, DEFAULT_TTL, Kind, NodeError, topic_key};
 
 /// A topic names a service, whose provider should leave the list soon after its node has died.
 const TOPIC_TTL: Duration = Duration::from_secs(600);
@@ -41,7 +42,7 @@ pub(super) async fn list(
     Ok(Json(describe(
         &api.node,
         key,
-        api.node.providers(key, limit).await?,
+        api.node.providers().get(key).limit(limit).await?,
         limit,
     )))
 }
@@ -54,7 +55,7 @@ pub(super) async fn watch(
 ) -> Result<Response, Problem> {
     let (key, _) = parse(&topic);
     let limit = extract::limit(query.limit)?;
-    let lists = api.node.watch_providers(key, limit);
+    let lists = api.node.providers().watch(key).limit(limit);
     let node = api.node.clone();
     events::respond(
         &api,
@@ -75,7 +76,8 @@ pub(super) async fn add(
     let signer = api.signer();
     let payload = small_body(body, MAX_PROVIDER_PAYLOAD).await?;
     let options = api.write_options(&query, ttl).await?;
-    let stored = api.node.provide(signer, key, &payload, options).await?;
+    let announcement = api.node.providers().announce(key).owner(signer);
+    let stored = options.apply(announcement).payload(payload).await?;
     if !options.republish {
         // A new announcement alone does not end the lease of its predecessor.
         let slot = Slot {
@@ -83,7 +85,7 @@ pub(super) async fn add(
             kind: Kind::Provider,
             subkey: signer.node_id().into(),
         };
-        let ended = api.node.end_lease(slot).await;
+        let ended = api.node.local_store().end_lease(slot).await;
         ended.map_err(NodeError::unconfirmed)?;
     }
     Ok(Json(api.written(
@@ -100,7 +102,9 @@ pub(super) async fn remove(
 ) -> Reply<Written> {
     let stored = api
         .node
-        .stop_providing(api.signer(), parse(&topic).0)
+        .providers()
+        .withdraw(parse(&topic).0)
+        .owner(api.signer())
         .await?;
     Ok(Json(api.written(&stored, api.signer().node_id(), false)))
 }

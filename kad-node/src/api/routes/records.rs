@@ -25,7 +25,7 @@ use crate::api::types::{
 use crate::files::Name;
 use crate::files::pins::{PinError, Version};
 use crate::members::NameOrId;
-use crate::{Change, DEFAULT_TTL, MutableOptions, NodeError, WatchOptions};
+use crate::{Change, DEFAULT_TTL, NodeError};
 
 pub(super) async fn get(
     State(api): State<Api>,
@@ -33,7 +33,7 @@ pub(super) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
-    let record = match api.node.read_mutable(key).await? {
+    let record = match api.node.signed().get_by_key(key).await? {
         Some(Change::Written(record)) => record,
         Some(Change::Deleted { version }) => {
             let problem = Problem::new(
@@ -88,7 +88,7 @@ pub(super) async fn watch(
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
     let after = last_event_id(&headers)?;
-    let changes = api.node.watch(key, WatchOptions::default().after(after));
+    let changes = api.node.signed().watch_by_key(key).after(after);
     let changes = changes.map_ok(move |change| {
         describe(key, change, |record| {
             Record::written(key, record.version, &record.value, Some(record.expires))
@@ -223,10 +223,15 @@ async fn write(
     }
     let put = api.write_options(query, node.rules().max_ttl).await?;
     let salt = name.salt().as_bytes();
-    let options = MutableOptions::default().put(put).expected(expected);
     let stored = match value {
-        Some(value) => node.put_mutable(signer, salt, value, options).await,
-        None => node.delete_mutable(signer, salt, options).await,
+        Some(value) => {
+            let write = node.signed().put(salt, value).owner(signer);
+            put.apply(write).expected(expected).await
+        }
+        None => {
+            let deletion = node.signed().delete(salt).owner(signer);
+            put.apply_quorum(deletion).expected(expected).await
+        }
     };
     let stored = stored.map_err(|error| match error {
         NodeError::Conflict { .. } if expected.is_some() => {
@@ -236,7 +241,10 @@ async fn write(
     })?;
     if !put.republish {
         // A new version alone does not end the lease of its predecessor.
-        let ended = node.end_lease(Slot::new(stored.key, Kind::Signed)).await;
+        let ended = node
+            .local_store()
+            .end_lease(Slot::new(stored.key, Kind::Signed))
+            .await;
         ended.map_err(NodeError::unconfirmed)?;
     }
     let written = Written {
@@ -266,7 +274,7 @@ pub(super) async fn put_signed(
     let options = api
         .write_options(&WriteQuery::default(), DEFAULT_TTL)
         .await?;
-    let stored = api.node.store(record, options.republish(false)).await?;
+    let stored = options.apply_quorum(api.node.put_record(record)).await?;
     Ok(Json(api.written(
         &stored,
         NodeId::from_public_key(&signer),

@@ -22,11 +22,11 @@ use crate::api::types::{
     LocalService, Problem, SECRET_HEADER, Services,
 };
 use crate::members::NameOrId;
+use crate::net::{ConnectError, DialError};
 use crate::services::{
     self, Allowed, DEFAULT_HALF_CLOSE_TIMEOUT, Invitation, Naming, Service, ServiceAddress,
     ServiceError, ServiceName, Target, TunnelError,
 };
-use crate::{ConnectError, DialError};
 
 /// Clients of a forwarded port that wait to be accepted. A pool of a database opens hundreds of
 /// concurrent connections.
@@ -315,7 +315,10 @@ impl Api {
             return problem;
         };
         let hashed = NodeId::from_public_key(&PublicKey::from_bytes(id.to_bytes()));
-        match tokio::join!(self.node.find_node(hashed), self.node.get(id.to_key())) {
+        match tokio::join!(
+            self.node.find_node(hashed),
+            self.node.immutable().get(id.to_key())
+        ) {
             (Ok(Some(_)), _) => problem.with_hint(format!(
                 "this is the public key of a node, whose id is {hashed}"
             )),

@@ -29,8 +29,8 @@ use crate::api::server::Connection;
 use crate::api::types::{
     self, Code, PEER_HEADER, Problem, TUNNEL_HEADER, TUNNEL_PROTOCOL, TunnelPath,
 };
+use crate::net::{PathKind, PathReport};
 use crate::services::{DEFAULT_HALF_CLOSE_TIMEOUT, PipeListener, Tunnel};
-use crate::{PathKind, PathReport};
 
 type Client = TokioIo<Upgraded>;
 

@@ -9,9 +9,10 @@ use tokio::time::timeout;
 use crate::api::Api;
 use crate::api::error::{STORE_REMEDY, join_remedy};
 use crate::api::types::{Health, HealthState, Timestamp};
+use crate::diagnostics::HealthProblem;
 use crate::files::pins::PinProblem;
 use crate::members::MemberProblem;
-use crate::{NetworkKind, NodeError, Problem};
+use crate::{NetworkKind, NodeError};
 
 /// How long metrics and events reuse a health check in a cluster.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -38,8 +39,8 @@ impl Api {
     /// Compares the records of the node with those of its peers now.
     pub(crate) async fn check_health(&self) -> Result<Health, NodeError> {
         let began = Instant::now();
-        let mut health = self.node.health().await?;
-        let max_age = match self.node.network_kind() {
+        let mut health = self.node.diagnostics().health().await?;
+        let max_age = match self.node.diagnostics().network_kind() {
             NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
             _ if health.problems.is_empty() => {
                 (began.elapsed() * REUSE_FACTOR).clamp(MAX_AGE, MAX_AGE_IN_OPEN_NETWORK)
@@ -48,8 +49,8 @@ impl Api {
         };
         // A node changes quickly after its start.
         let max_age = max_age.min(self.shared.started.elapsed());
-        if health.state() == crate::HealthState::Degraded {
-            let is_unreadable = |problem: &Problem| {
+        if health.state() == crate::diagnostics::HealthState::Degraded {
+            let is_unreadable = |problem: &HealthProblem| {
                 matches!(problem.downcast_ref(), Some(PinProblem::Unreadable(_)))
             };
             health
@@ -57,13 +58,13 @@ impl Api {
                 .sort_by_key(|problem| !is_unreadable(problem));
         }
         let unreachable = health.problems.iter().filter_map(|problem| match problem {
-            Problem::Unreachable(node) => Some(node.contact.id.to_string()),
+            HealthProblem::Unreachable(node) => Some(node.contact.id.to_string()),
             _ => None,
         });
         let unreachable: Vec<String> = unreachable.collect();
-        let is_alone = unreachable.is_empty() && self.node.contacts().await?.is_empty();
-        let describe = |problem: &Problem| {
-            if let Problem::Unreachable(node) = problem
+        let is_alone = unreachable.is_empty() && self.node.peers().contacts().await?.is_empty();
+        let describe = |problem: &HealthProblem| {
+            if let HealthProblem::Unreachable(node) = problem
                 && let Some(name) = self.node.members().name_of(node.contact.id)
             {
                 return format!(
@@ -88,9 +89,9 @@ impl Api {
         }
         let health = Health {
             health: match health.state() {
-                crate::HealthState::Healthy => HealthState::Healthy,
-                crate::HealthState::Degraded => HealthState::Degraded,
-                crate::HealthState::Unhealthy => HealthState::Unhealthy,
+                crate::diagnostics::HealthState::Healthy => HealthState::Healthy,
+                crate::diagnostics::HealthState::Degraded => HealthState::Degraded,
+                crate::diagnostics::HealthState::Unhealthy => HealthState::Unhealthy,
             },
             problems: health.problems.iter().map(describe).collect(),
             under_replicated: health.census.under_replicated,
@@ -130,42 +131,46 @@ impl Api {
         latest.borrow().clone().map(|(health, _)| health)
     }
 
-    fn remedy(&self, problem: &Problem, is_alone: bool, has_unreachable: bool) -> String {
+    fn remedy(&self, problem: &HealthProblem, is_alone: bool, has_unreachable: bool) -> String {
         if let Some(problem) = problem.downcast_ref() {
             return self.pin_remedy(problem).to_owned();
         }
         let remedy = match problem {
-            Problem::StoreFails(_) => STORE_REMEDY,
-            Problem::NotJoined(error) => join_remedy(error),
+            HealthProblem::StoreFails(_) => STORE_REMEDY,
+            HealthProblem::NotJoined(error) => join_remedy(error),
 
-            Problem::Leaving => "wait for 'kad-node admin leave' to end, or interrupt it",
+            HealthProblem::Leaving => "wait for 'kad-node admin leave' to end, or interrupt it",
 
-            Problem::Application(_) if problem.downcast_ref() == Some(&MemberProblem::Revoked) => {
+            HealthProblem::Application(_)
+                if problem.downcast_ref() == Some(&MemberProblem::Revoked) =>
+            {
                 "to join again, run 'kad-node member add --inherit' with this name on a member, and \
                  'kad-node member join FILE' here"
             }
-            Problem::Alone => self.second_node_hint(),
-            Problem::Fetching(_) if self.node.network_kind() == NetworkKind::Open => {
+            HealthProblem::Alone => self.second_node_hint(),
+            HealthProblem::Fetching(_)
+                if self.node.diagnostics().network_kind() == NetworkKind::Open =>
+            {
                 "wait with 'kad-node status --wait'; if the number stays, the peers have used up \
                  their quotas of this node's space, so raise --max-storage, or use --network-kind \
                  private if you trust all machines"
             }
-            Problem::OneReplica(_) if is_alone => self.second_node_hint(),
-            Problem::OneReplica(_) | Problem::UnderReplicated(_)
+            HealthProblem::OneReplica(_) if is_alone => self.second_node_hint(),
+            HealthProblem::OneReplica(_) | HealthProblem::UnderReplicated(_)
                 if has_unreachable && self.node.is_member() =>
             {
                 "start the members that do not answer"
             }
-            Problem::OneReplica(_) | Problem::UnderReplicated(_) if has_unreachable => {
+            HealthProblem::OneReplica(_) | HealthProblem::UnderReplicated(_) if has_unreachable => {
                 "start the nodes that do not answer, or run 'kad-node admin forget ID' for one that is \
                  gone for good"
             }
-            Problem::OneReplica(_) | Problem::UnderReplicated(_) => {
+            HealthProblem::OneReplica(_) | HealthProblem::UnderReplicated(_) => {
                 "repair restores replicas on nodes that answer, have space and accept the record; if \
                  this lasts, add a node, raise --max-storage on the others, or make space on their \
                  disks"
             }
-            Problem::Unreachable(node) => {
+            HealthProblem::Unreachable(node) => {
                 let since = Timestamp(node.last_seen);
                 let id = node.contact.id;
                 return format!(
@@ -173,7 +178,7 @@ impl Api {
                      a server, or run 'kad-node admin forget {id}' if it is gone for good"
                 );
             }
-            Problem::Unmet(_) => "run 'kad-node status' on the other machines for details",
+            HealthProblem::Unmet(_) => "run 'kad-node status' on the other machines for details",
             _ => "keep all nodes running, and wait with 'kad-node status --wait'",
         };
         remedy.to_owned()

@@ -7,12 +7,14 @@ use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 
 use crate::api::ApiOptions;
-use crate::{AppNode, IgnoredAddress, Mode, ModePolicy, NodeError, Scope};
+use crate::diagnostics::IgnoredAddress;
+use crate::net::Scope;
+use crate::{AppNode, Mode, ModePolicy, NodeError};
 
 pub(super) async fn warnings(node: &AppNode) -> Result<Vec<String>, NodeError> {
     let mut warnings = Vec::new();
-    if node.network_kind().is_trusted() && !node.is_member() {
-        let contacts = node.contacts().await?;
+    if node.diagnostics().network_kind().is_trusted() && !node.is_member() {
+        let contacts = node.peers().contacts().await?;
         let mut sockets = contacts
             .iter()
             .flat_map(|(_, contact)| contact.address.sockets());
@@ -24,19 +26,26 @@ pub(super) async fn warnings(node: &AppNode) -> Result<Vec<String>, NodeError> {
             )
         }));
     }
-    warnings.extend(port_warning(node.local().address.sockets(), node.scope()));
-    warnings.extend(ignored_warning(&node.ignored_addresses()));
+    warnings.extend(port_warning(
+        node.local().address.sockets(),
+        node.diagnostics().scope(),
+    ));
+    warnings.extend(ignored_warning(&node.diagnostics().ignored_addresses()));
     Ok(warnings)
 }
 
 impl ApiOptions {
     /// Why the node is in its mode, and how to change that.
     pub(super) fn mode_reason(&self, node: &AppNode) -> String {
-        let candidates = node.reachability().unwrap_or_default().candidates;
+        let candidates = node
+            .diagnostics()
+            .reachability()
+            .unwrap_or_default()
+            .candidates;
         let verified = candidates
             .iter()
             .find(|candidate| candidate.kind == CandidateKind::Verified);
-        let mode = *node.mode().borrow();
+        let mode = *node.diagnostics().mode().borrow();
         match (self.mode, mode, verified, self.external_address) {
             (_, Mode::Server, ..) if node.is_member() => member_paths(node),
             (ModePolicy::Server | ModePolicy::Client, ..) => "by configuration".to_owned(),
@@ -46,10 +55,10 @@ impl ApiOptions {
             (_, Mode::Server, None, Some(address)) => {
                 format!("it is presumed reachable at its external address {address}")
             }
-            (_, Mode::Server, None, None) if node.is_standalone() => {
+            (_, Mode::Server, None, None) if node.diagnostics().is_standalone() => {
                 "it is the only node".to_owned()
             }
-            (_, Mode::Server, None, None) if node.scope() == Scope::Any => {
+            (_, Mode::Server, None, None) if node.diagnostics().scope() == Scope::Any => {
                 "it has no peer outside private networks".to_owned()
             }
             (_, Mode::Server, None, None) => "no NAT or firewall was detected".to_owned(),
@@ -65,7 +74,7 @@ impl ApiOptions {
 /// How the other members reach this member.
 fn member_paths(node: &AppNode) -> String {
     let members = node.members().certificates().into_iter();
-    let paths = members.filter_map(|member| node.path_to(member.id()));
+    let paths = members.filter_map(|member| node.peers().path_to(member.id()));
     let (relayed, direct): (Vec<_>, Vec<_>) = paths.partition(|path| path.relay.is_some());
     match (direct.len(), relayed.len()) {
         (0, 0) => "it is a member, and has no path to another member".to_owned(),

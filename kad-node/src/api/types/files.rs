@@ -8,10 +8,10 @@ use super::{Replicas, Timestamp, Ttl};
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct PutFileQuery {
+pub(crate) struct PutFileQuery {
     /// The label of the pin, at most 255 characters. Default: empty.
     #[cfg_attr(test, param(max_length = 255))]
-    pub label: Option<String>,
+    pub(crate) label: Option<String>,
     /// A name of this node that points to the file once the file has its replicas.
     #[cfg_attr(
         test,
@@ -19,15 +19,15 @@ pub struct PutFileQuery {
             pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64}|@[a-z0-9][a-z0-9_-]{0,62})?$"
         )
     )]
-    pub name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Unpins all but this number of the name's last versions, 1 to 1000, if the file gets all its
     /// replicas. It applies only to this request. Default: all versions stay.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    pub keep: Option<u16>,
+    pub(crate) keep: Option<u16>,
     /// Whether an empty body may replace a version with content. Default false.
-    pub allow_empty: bool,
+    pub(crate) allow_empty: bool,
     /// Whether to encrypt the file with a new secret. Default false.
-    pub encrypt: bool,
+    pub(crate) encrypt: bool,
     /// `DATA+PARITY` chunks, or `none`. Other parity gives the file another key. Default: the
     /// parity of the node.
     #[cfg_attr(
@@ -36,99 +36,99 @@ pub struct PutFileQuery {
             pattern = "^(none|([1-9][0-9]?|1[01][0-9]|12[0-8])[+]([1-9][0-9]?|1[01][0-9]|12[0-8]))$"
         )
     )]
-    pub parity: Option<String>,
+    pub(crate) parity: Option<String>,
     /// Makes the file expire after this time. Default: the file is pinned until it is removed.
-    pub ttl: Option<Ttl>,
+    pub(crate) ttl: Option<Ttl>,
     /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
-    pub min_replicas: Option<u8>,
+    pub(crate) quorum: Option<u8>,
     /// Whether this member keeps a full copy. Default false. A node that is not a member always
     /// keeps one.
-    pub local: bool,
+    pub(crate) local: bool,
 }
 
 /// A file that has its replicas.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct StoredFile {
+pub(crate) struct StoredFile {
     /// The key.
-    pub key: String,
+    pub(crate) key: String,
     /// The secret of an encrypted file. The node does not keep it.
-    pub secret: Option<String>,
+    pub(crate) secret: Option<String>,
     /// `KEY`, or `KEY#SECRET` for an encrypted file.
-    pub reference: String,
+    pub(crate) reference: String,
     /// The size.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The number of data chunks.
-    pub chunks: u64,
+    pub(crate) chunks: u64,
     /// The number of parity chunks.
-    pub parity: u64,
+    pub(crate) parity: u64,
     /// The bytes of all replicas across the network.
-    pub stored_bytes: u64,
+    pub(crate) stored_bytes: u64,
     /// Its replicas.
     #[serde(flatten)]
-    pub replicas: Replicas,
+    pub(crate) replicas: Replicas,
     /// Whether it stays until its pin is removed.
-    pub pinned: bool,
+    pub(crate) pinned: bool,
     /// The label of its pin.
-    pub label: Option<String>,
+    pub(crate) label: Option<String>,
     /// When it expires, unless it is pinned.
-    pub expires: Option<Timestamp>,
+    pub(crate) expires: Option<Timestamp>,
     /// The name that now points to it, with its owner.
-    pub name: Option<String>,
+    pub(crate) name: Option<String>,
     /// The version of that name.
-    pub version: Option<u64>,
+    pub(crate) version: Option<u64>,
     /// The versions that `keep` has unpinned, the newest first.
-    pub dropped: Vec<NameVersion>,
+    pub(crate) dropped: Vec<NameVersion>,
 }
 
 /// The parameters for listing a directory.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct ListingQuery {
+pub(crate) struct ListingQuery {
     /// `next` of the previous page.
-    pub after: Option<String>,
+    pub(crate) after: Option<String>,
     /// The most items of the page, 1 to 1000. Default 100.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    pub limit: Option<u16>,
+    pub(crate) limit: Option<u16>,
 }
 
 /// A page of the entries of a directory.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Listing {
+pub(crate) struct Listing {
     /// The key of the tree. Request further pages by this key, as a name may change.
-    pub key: String,
+    pub(crate) key: String,
     /// The entries, sorted by name.
-    pub entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
     /// The position of the next page; null after the last page.
-    pub next: Option<String>,
+    pub(crate) next: Option<String>,
 }
 
 /// An entry of a directory.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The name. Bytes that are not UTF-8 are replaced.
-    pub name: String,
+    pub(crate) name: String,
     /// The exact name, percent-encoded for a URL.
-    pub encoded_name: String,
+    pub(crate) encoded_name: String,
     /// What it is.
-    pub kind: EntryKind,
+    pub(crate) kind: EntryKind,
     /// The size of a file, or of the target of a link.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// The Unix permission bits.
-    pub mode: u32,
+    pub(crate) mode: u32,
     /// The time of its last modification, in seconds since 1970.
-    pub modified_unix: i64,
+    pub(crate) modified_unix: i64,
 }
 
 /// What an entry of a directory is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum EntryKind {
+pub(crate) enum EntryKind {
     /// A regular file.
     File,
     /// A directory.
@@ -141,12 +141,12 @@ pub enum EntryKind {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct PinsQuery {
+pub(crate) struct PinsQuery {
     /// Only the pins of this key.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
-    pub key: Option<String>,
+    pub(crate) key: Option<String>,
     /// Only the files with this label.
-    pub label: Option<String>,
+    pub(crate) label: Option<String>,
     /// Only the versions of this name.
     #[cfg_attr(
         test,
@@ -154,52 +154,52 @@ pub struct PinsQuery {
             pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64}|@[a-z0-9][a-z0-9_-]{0,62})?$"
         )
     )]
-    pub name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Whether to list the removed pins that can be restored, instead of the present pins. Default false.
-    pub removed: bool,
+    pub(crate) removed: bool,
     /// `next` of the previous page.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{128}$"))]
-    pub after: Option<String>,
+    pub(crate) after: Option<String>,
     /// The most items of the page, 1 to 1000. Default 100.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    pub limit: Option<u16>,
+    pub(crate) limit: Option<u16>,
 }
 
 /// The parameters for pinning a file.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct AddPinQuery {
+pub(crate) struct AddPinQuery {
     /// The label, at most 255 characters. Default: a label that the file has, or empty.
     #[cfg_attr(test, param(max_length = 255))]
-    pub label: Option<String>,
+    pub(crate) label: Option<String>,
     /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
-    pub background: bool,
+    pub(crate) background: bool,
     /// Whether this member keeps a full copy. Default false. A node that is not a member always
     /// keeps one.
-    pub local: bool,
+    pub(crate) local: bool,
 }
 
 /// The parameters for removing pins.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct RemovePinQuery {
+pub(crate) struct RemovePinQuery {
     /// Removes only the pin with this label. Default: all of this node's pins of the key.
     #[cfg_attr(test, param(max_length = 255))]
-    pub label: Option<String>,
+    pub(crate) label: Option<String>,
 }
 
 /// Selects pinned files by at most one of `key`, `label` and `name`. Default: all files.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct SelectionQuery {
+pub(crate) struct SelectionQuery {
     /// The file with this key.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
-    pub key: Option<String>,
+    pub(crate) key: Option<String>,
     /// The files with this label.
-    pub label: Option<String>,
+    pub(crate) label: Option<String>,
     /// The versions of this name.
     #[cfg_attr(
         test,
@@ -207,114 +207,114 @@ pub struct SelectionQuery {
             pattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}(@[0-9a-fA-F]{64}|@[a-z0-9][a-z0-9_-]{0,62})?$"
         )
     )]
-    pub name: Option<String>,
+    pub(crate) name: Option<String>,
 }
 
 /// The parameters for collecting garbage.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct CollectQuery {
+pub(crate) struct CollectQuery {
     /// Whether to delete although this member may not know all pins. Default false.
-    pub force: bool,
+    pub(crate) force: bool,
 }
 
 /// The parameters for following a name.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct FollowQuery {
+pub(crate) struct FollowQuery {
     /// The versions of another node's name that stay pinned on this node, 1 to 1000, until the name
     /// is followed again. Default: all versions stay.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    pub keep: Option<u16>,
+    pub(crate) keep: Option<u16>,
     /// Whether to answer with 202 before the download, instead of 200 after it. Default false.
-    pub background: bool,
+    pub(crate) background: bool,
     /// Whether this member keeps a full copy. Default false. A node that is not a member always
     /// keeps one.
-    pub local: bool,
+    pub(crate) local: bool,
 }
 
 /// The parameters for pointing a name to a pinned file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-pub struct PublishQuery {
+pub(crate) struct PublishQuery {
     /// The key of the file.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
-    pub key: String,
+    pub(crate) key: String,
 }
 
 /// The parameters for unpinning old versions.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-pub struct PruneQuery {
+pub(crate) struct PruneQuery {
     /// The key of a version that the caller knows to be complete, with all its replicas.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
-    pub key: String,
+    pub(crate) key: String,
     /// The versions that stay, 1 to 1000, counted back from that version. Newer versions stay too.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    pub keep: u16,
+    pub(crate) keep: u16,
 }
 
 /// The versions that were unpinned.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Pruned {
+pub(crate) struct Pruned {
     /// The versions, the newest first.
-    pub dropped: Vec<NameVersion>,
+    pub(crate) dropped: Vec<NameVersion>,
 }
 
 /// A page of pins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Pins {
+pub(crate) struct Pins {
     /// The pins, sorted by the first 16 bytes of their labels. Removed pins are sorted by key.
-    pub pins: Vec<Pin>,
+    pub(crate) pins: Vec<Pin>,
     /// The position of the next page; null after the last page.
-    pub next: Option<String>,
+    pub(crate) next: Option<String>,
 }
 
 /// A file that the node keeps until it is removed. A file has one pin for each of its labels and
 /// names.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Pin {
+pub(crate) struct Pin {
     /// The key.
-    pub key: String,
+    pub(crate) key: String,
     /// What is pinned.
-    pub kind: PinKind,
+    pub(crate) kind: PinKind,
     /// The label of a file, or the name of a version. May be empty.
-    pub label: String,
+    pub(crate) label: String,
     /// The member that owns the pin of a file. Outside a network of members, a version has the id of the
     /// node that publishes its name.
-    pub owner: Option<String>,
+    pub(crate) owner: Option<String>,
     /// Whether the pin has no owner, or this node is its owner.
-    pub own: bool,
+    pub(crate) own: bool,
     /// The version of a name.
-    pub version: Option<u64>,
+    pub(crate) version: Option<u64>,
     /// When the pin was added.
-    pub since: Timestamp,
+    pub(crate) since: Timestamp,
     /// Whether the node has all of it.
-    pub state: PinState,
+    pub(crate) state: PinState,
     /// The size of a file, once it is known.
-    pub bytes: Option<u64>,
+    pub(crate) bytes: Option<u64>,
     /// The progress of a running download.
-    pub pinned_bytes: Option<u64>,
+    pub(crate) pinned_bytes: Option<u64>,
     /// Why the last download failed.
-    pub error: Option<String>,
+    pub(crate) error: Option<String>,
     /// When this node learned of the removal of a removed pin.
-    pub removed: Option<Timestamp>,
+    pub(crate) removed: Option<Timestamp>,
     /// Until when this node can restore a removed pin.
-    pub restorable_until: Option<Timestamp>,
+    pub(crate) restorable_until: Option<Timestamp>,
 }
 
 /// What a pin keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum PinKind {
+pub(crate) enum PinKind {
     /// A file or a directory.
     File,
     /// A version of a name.
@@ -325,7 +325,7 @@ pub enum PinKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum PinState {
+pub(crate) enum PinState {
     /// The download has not begun.
     Queued,
     /// The download is running.
@@ -341,71 +341,71 @@ pub enum PinState {
 /// The replicas of pinned files.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct PinReplicas {
+pub(crate) struct PinReplicas {
     /// The files by key, except for files of which the node has not listed any chunk yet.
-    pub files: Vec<FileReplicas>,
+    pub(crate) files: Vec<FileReplicas>,
 }
 
 /// The replicas of all chunks of a pinned file, on the nodes that answer and on this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct FileReplicas {
+pub(crate) struct FileReplicas {
     /// The key of the file.
-    pub key: String,
+    pub(crate) key: String,
     /// The replicas of the chunk with the fewest, up to `replication_factor`.
-    pub replicas: usize,
+    pub(crate) replicas: usize,
     /// The replicas that this chunk should have.
-    pub replication_factor: usize,
+    pub(crate) replication_factor: usize,
     /// The chunks without a replica. With any, the file is unreadable unless its parity restores
     /// them.
-    pub missing_chunks: u64,
+    pub(crate) missing_chunks: u64,
     /// Whether a chunk has fewer than two replicas, or fewer than it should.
-    pub under_replicated: bool,
+    pub(crate) under_replicated: bool,
 }
 
 /// The progress or the result of a verification.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Verified {
+pub(crate) struct Verified {
     /// The chunks whose replicas were read.
-    pub chunks: u64,
+    pub(crate) chunks: u64,
     /// The replicas that were damaged.
-    pub damaged: u64,
+    pub(crate) damaged: u64,
     /// The replicas that were made in place of damaged and missing replicas.
-    pub restored: u64,
+    pub(crate) restored: u64,
     /// The good replicas of each file after the repair. Empty in a report of progress.
-    pub files: Vec<FileReplicas>,
+    pub(crate) files: Vec<FileReplicas>,
 }
 
 /// The result of removing pins.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Unpinned {
+pub(crate) struct Unpinned {
     /// The number of removed pins.
-    pub pins: u64,
+    pub(crate) pins: u64,
     /// Until when this node can restore the pins of files. The space of chunks without another pin
     /// returns then.
-    pub restorable_until: Option<Timestamp>,
+    pub(crate) restorable_until: Option<Timestamp>,
 }
 
 /// The result of collecting garbage.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Collected {
+pub(crate) struct Collected {
     /// The bytes that no longer count towards the limit of the store.
-    pub freed_bytes: u64,
+    pub(crate) freed_bytes: u64,
     /// The removed pins that this node can no longer restore.
-    pub pins: Vec<Pin>,
+    pub(crate) pins: Vec<Pin>,
 }
 
 /// A version of a name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct NameVersion {
+pub(crate) struct NameVersion {
     /// The name with its owner: `docs@MEMBER` or `docs@OWNER_ID`.
-    pub name: String,
+    pub(crate) name: String,
     /// The version, from 1.
-    pub version: u64,
+    pub(crate) version: u64,
     /// The key of its file.
-    pub key: String,
+    pub(crate) key: String,
 }

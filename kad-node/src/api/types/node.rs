@@ -7,88 +7,88 @@ use super::{Member, Membership, Timestamp};
 /// The state of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Status {
+pub(crate) struct Status {
     /// Whether the data is safe.
     #[serde(flatten)]
-    pub health: Health,
+    pub(crate) health: Health,
     /// What needs attention without endangering data, each with its remedy.
-    pub warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// The id of the node.
-    pub id: String,
+    pub(crate) id: String,
     /// Its name and its network, if it is a member.
-    pub membership: Option<Membership>,
+    pub(crate) membership: Option<Membership>,
     /// Server or client.
-    pub mode: Mode,
+    pub(crate) mode: Mode,
     /// Why it has this mode, and how to change that.
-    pub mode_reason: String,
+    pub(crate) mode_reason: String,
     /// The kind of network.
-    pub network_kind: NetworkKind,
+    pub(crate) network_kind: NetworkKind,
     /// Whether the node belongs to no network.
-    pub standalone: bool,
+    pub(crate) standalone: bool,
     /// Its UDP addresses.
-    pub addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     /// Addresses that peers have returned and the node does not use.
-    pub ignored_addresses: Vec<IgnoredAddress>,
+    pub(crate) ignored_addresses: Vec<IgnoredAddress>,
     /// The ids of its relays.
-    pub relays: Vec<String>,
+    pub(crate) relays: Vec<String>,
     /// Peers in its routing table.
-    pub contacts: usize,
+    pub(crate) contacts: usize,
     /// Open connections to peers.
-    pub connections: u64,
+    pub(crate) connections: u64,
     /// The estimated number of nodes.
-    pub network_size: Option<u64>,
+    pub(crate) network_size: Option<u64>,
     /// Its store.
     #[serde(flatten)]
-    pub storage: Storage,
+    pub(crate) storage: Storage,
     /// The URLs of the database and the bucket, if the records are not in the data directory.
-    pub external_store: Option<String>,
+    pub(crate) external_store: Option<String>,
     /// The free space on the disk of the data directory.
-    pub free_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
     /// Bytes of messages sent since the start.
-    pub bytes_sent: u64,
+    pub(crate) bytes_sent: u64,
     /// Bytes of messages received since the start.
-    pub bytes_received: u64,
+    pub(crate) bytes_received: u64,
     /// Records that repairs have fetched or sent since the start.
-    pub repaired_records: u64,
+    pub(crate) repaired_records: u64,
     /// The traffic of these repairs.
-    pub repair_bytes: u64,
+    pub(crate) repair_bytes: u64,
     /// Seconds by which the clocks of peers are ahead.
-    pub clock_offset: Option<i64>,
+    pub(crate) clock_offset: Option<i64>,
     /// Seconds since the start.
-    pub uptime_s: u64,
+    pub(crate) uptime_s: u64,
     /// The version of the binary.
-    pub version: String,
+    pub(crate) version: String,
 }
 
 /// Whether the data of a node is safe.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Health {
+pub(crate) struct Health {
     /// The verdict.
-    pub health: HealthState,
+    pub(crate) health: HealthState,
     /// Each problem with its remedy, the gravest first.
-    pub problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
     /// Records with too few replicas.
-    pub under_replicated: u64,
+    pub(crate) under_replicated: u64,
     /// Of these, the records that no other node holds.
-    pub only_here: u64,
+    pub(crate) only_here: u64,
     /// Records that lack replicas only because nodes are full or refuse them.
-    pub short_of_space: u64,
+    pub(crate) short_of_space: u64,
     /// Records that this node has yet to fetch.
-    pub left_to_fetch: u64,
+    pub(crate) left_to_fetch: u64,
     /// Pinned files with chunks that no node which answers has.
-    pub unreadable_pins: u64,
+    pub(crate) unreadable_pins: u64,
     /// Other pinned files of which this node lacks chunks.
-    pub incomplete_pins: u64,
+    pub(crate) incomplete_pins: u64,
     /// The ids of storing nodes that do not answer.
-    pub unreachable: Vec<String>,
+    pub(crate) unreachable: Vec<String>,
 }
 
 /// The verdict of a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum HealthState {
+pub(crate) enum HealthState {
     /// Any one machine may now be lost.
     Healthy,
     /// The node works, but data lacks replicas.
@@ -100,7 +100,7 @@ pub enum HealthState {
 impl HealthState {
     /// The exit status of `kad-node status`: 0, 1 or 3.
     #[must_use]
-    pub const fn exit_status(self) -> u8 {
+    pub(crate) const fn exit_status(self) -> u8 {
         match self {
             Self::Healthy => 0,
             Self::Degraded => 1,
@@ -113,7 +113,7 @@ impl HealthState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Peers route through it.
     Server,
     /// It is in no routing table, and stores nothing for peers.
@@ -124,7 +124,7 @@ pub enum Mode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum NetworkKind {
+pub(crate) enum NetworkKind {
     /// A fixed set of trusted machines, which may use all the space, and count also while they are
     /// down.
     Cluster,
@@ -137,188 +137,188 @@ pub enum NetworkKind {
 /// An address that the node does not use.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct IgnoredAddress {
+pub(crate) struct IgnoredAddress {
     /// The address.
-    pub address: String,
+    pub(crate) address: String,
     /// The address of the peer that returned it.
-    pub returned_by: String,
+    pub(crate) returned_by: String,
 }
 
 /// The use of a store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Storage {
+pub(crate) struct Storage {
     /// Records of all kinds, including the chunks of files.
-    pub records: u64,
+    pub(crate) records: u64,
     /// Their bytes.
-    pub record_bytes: u64,
+    pub(crate) record_bytes: u64,
     /// Their bytes as they count towards the limit.
-    pub storage_used_bytes: u64,
+    pub(crate) storage_used_bytes: u64,
     /// The limit.
-    pub storage_limit_bytes: u64,
+    pub(crate) storage_limit_bytes: u64,
     /// Bytes that still fit, given the limit and the disk.
-    pub storage_free_bytes: u64,
+    pub(crate) storage_free_bytes: u64,
     /// The used bytes that are leased.
-    pub storage_leased_bytes: u64,
+    pub(crate) storage_leased_bytes: u64,
     /// The used bytes that wait for deletion: expired records, and the chunks of removed pins.
-    pub storage_waiting_bytes: u64,
+    pub(crate) storage_waiting_bytes: u64,
     /// The size of the store on its disk.
-    pub storage_disk_bytes: u64,
+    pub(crate) storage_disk_bytes: u64,
 }
 
 /// A node that runs, and whose store works.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Alive {
+pub(crate) struct Alive {
     /// Its id and its listening addresses.
     #[serde(flatten)]
-    pub node: Contact,
+    pub(crate) node: Contact,
     /// Server or client.
-    pub mode: Mode,
+    pub(crate) mode: Mode,
     /// Its store.
     #[serde(flatten)]
-    pub storage: Storage,
+    pub(crate) storage: Storage,
 }
 
 /// A node with its addresses.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Contact {
+pub(crate) struct Contact {
     /// Its id.
-    pub id: String,
+    pub(crate) id: String,
     /// Its name, in a network of members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Its UDP addresses.
-    pub addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     /// The metadata that it has presented to this node, unless it is a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub metadata: Option<super::Value>,
+    pub(crate) metadata: Option<super::Value>,
 }
 
 /// The routing table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Peers {
+pub(crate) struct Peers {
     /// Its contacts.
-    pub peers: Vec<Peer>,
+    pub(crate) peers: Vec<Peer>,
     /// The other members that are not revoked, in a network of members. Events omit them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub members: Vec<Member>,
+    pub(crate) members: Vec<Member>,
 }
 
 /// A contact of the routing table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Peer {
+pub(crate) struct Peer {
     /// The peer.
     #[serde(flatten)]
-    pub contact: Contact,
+    pub(crate) contact: Contact,
     /// The leading bits that its id shares with this node's id: its bucket.
-    pub prefix_bits: u32,
+    pub(crate) prefix_bits: u32,
     /// Its smoothed round-trip time.
-    pub round_trip_ms: Option<f64>,
+    pub(crate) round_trip_ms: Option<f64>,
     /// Requests that have failed since its last answer.
-    pub failures: u8,
+    pub(crate) failures: u8,
 }
 
 /// The parameters of a ban.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-pub struct BanQuery {
+pub(crate) struct BanQuery {
     /// How long the ban lasts.
-    pub ttl: super::Ttl,
+    pub(crate) ttl: super::Ttl,
 }
 
 /// The timed bans in force.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Bans {
+pub(crate) struct Bans {
     /// The bans, ids before subnets.
-    pub bans: Vec<Ban>,
+    pub(crate) bans: Vec<Ban>,
 }
 
 /// The ban of a node or a subnet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Ban {
+pub(crate) struct Ban {
     /// A node id, or a subnet such as `203.0.113.0/24`.
-    pub target: String,
+    pub(crate) target: String,
     /// When the ban ends.
-    pub expires: super::Timestamp,
+    pub(crate) expires: super::Timestamp,
 }
 
 /// A machine that no longer counts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Forgotten {
+pub(crate) struct Forgotten {
     /// Its id.
-    pub forgotten: String,
+    pub(crate) forgotten: String,
     /// The other nodes that were notified.
-    pub notified: usize,
+    pub(crate) notified: usize,
 }
 
 /// The parameters for leaving the network.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct LeaveQuery {
+pub(crate) struct LeaveQuery {
     /// The id of this node, so that a request to a wrong address retires no machine.
-    pub confirm: String,
+    pub(crate) confirm: String,
     /// Leaves immediately, and hands nothing over. Default false.
-    pub force: bool,
+    pub(crate) force: bool,
 }
 
 /// The progress of leaving.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Leaving {
+pub(crate) struct Leaving {
     /// Records whose replicas the other holders have read.
-    pub verified: u64,
+    pub(crate) verified: u64,
     /// Replicas that were sent.
-    pub sent: u64,
+    pub(crate) sent: u64,
     /// Records that lacked a replica at the start.
-    pub total: u64,
+    pub(crate) total: u64,
 }
 
 /// A node that has handed its records over, and now stops.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Left {
+pub(crate) struct Left {
     /// Replicas that were sent.
-    pub sent: u64,
+    pub(crate) sent: u64,
     /// Whether the pins of files stay, because they belong to a network of members.
-    pub keeps_pins: bool,
+    pub(crate) keeps_pins: bool,
     /// What remains to be done, such as pinning the node's files elsewhere.
-    pub warning: Option<String>,
+    pub(crate) warning: Option<String>,
 }
 
 /// The result of a lookup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Lookup {
+pub(crate) struct Lookup {
     /// The key or node id that was looked up.
-    pub key: String,
+    pub(crate) key: String,
     /// What the text in the request was taken for.
-    pub target: LookupTarget,
+    pub(crate) target: LookupTarget,
     /// The closest peers that answered, closest first.
-    pub closest: Vec<Contact>,
+    pub(crate) closest: Vec<Contact>,
     /// The ids of the nodes that have a file or a record of any built-in kind under this key.
-    pub holders: Vec<String>,
+    pub(crate) holders: Vec<String>,
     /// The node with this id, if it is running.
-    pub node: Option<FoundNode>,
+    pub(crate) node: Option<FoundNode>,
     /// The requests that found the closest peers, in the order in which they were sent.
-    pub trace: Vec<TracedRequest>,
+    pub(crate) trace: Vec<TracedRequest>,
     /// The time that these requests took.
-    pub elapsed_ms: f64,
+    pub(crate) elapsed_ms: f64,
 }
 
 /// The meaning of the text of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum LookupTarget {
+pub(crate) enum LookupTarget {
     /// A key or a node id in hexadecimal.
     Key,
     /// The name of a member.
@@ -332,58 +332,58 @@ pub enum LookupTarget {
 /// How a node can be reached.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct FoundNode {
+pub(crate) struct FoundNode {
     /// Server or client.
-    pub mode: Mode,
+    pub(crate) mode: Mode,
     /// The addresses at which it has answered.
-    pub addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     /// The addresses that it has published.
-    pub candidates: Vec<Candidate>,
+    pub(crate) candidates: Vec<Candidate>,
     /// Its relays.
-    pub relays: Vec<Contact>,
+    pub(crate) relays: Vec<Contact>,
     /// The mapping of its NAT (RFC 4787): `endpoint-independent`, `endpoint-dependent` or
     /// `unknown`.
-    pub nat: Option<String>,
+    pub(crate) nat: Option<String>,
     /// When the published addresses expire.
-    pub expires: Option<Timestamp>,
+    pub(crate) expires: Option<Timestamp>,
 }
 
 /// A published address of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Candidate {
+pub(crate) struct Candidate {
     /// The UDP address.
-    pub address: String,
+    pub(crate) address: String,
     /// Its origin: `lan`, `verified`, `mapped`, `observed` or `relayed`.
-    pub kind: String,
+    pub(crate) kind: String,
 }
 
 /// One request of a lookup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct TracedRequest {
+pub(crate) struct TracedRequest {
     /// The peer that was asked.
     #[serde(flatten)]
-    pub peer: Contact,
+    pub(crate) peer: Contact,
     /// The leading bits that its id shares with the key.
-    pub prefix_bits: u32,
+    pub(crate) prefix_bits: u32,
     /// The id of the peer whose answer named it; null for a contact of the routing table.
-    pub named_by: Option<String>,
+    pub(crate) named_by: Option<String>,
     /// When the request was sent, since the start of the lookup.
-    pub sent_ms: f64,
+    pub(crate) sent_ms: f64,
     /// When it ended; null if it was abandoned.
-    pub ended_ms: Option<f64>,
+    pub(crate) ended_ms: Option<f64>,
     /// How it ended.
-    pub outcome: RequestOutcome,
+    pub(crate) outcome: RequestOutcome,
     /// The contacts in the answer.
-    pub contacts: usize,
+    pub(crate) contacts: usize,
 }
 
 /// How a request of a lookup ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum RequestOutcome {
+pub(crate) enum RequestOutcome {
     /// The peer answered.
     Answered,
     /// The peer did not answer.
@@ -397,7 +397,7 @@ pub enum RequestOutcome {
 /// A file or name whose pins have changed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct PinChange {
+pub(crate) struct PinChange {
     /// Its key; null if changes were missed, so that any pin may have changed.
-    pub key: Option<String>,
+    pub(crate) key: Option<String>,
 }

@@ -9,79 +9,79 @@ use super::{Replicas, Timestamp, Ttl};
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct WriteQuery {
+pub(crate) struct WriteQuery {
     /// Makes it expire after this time. Default: the node republishes it until it is removed.
-    pub ttl: Option<Ttl>,
+    pub(crate) ttl: Option<Ttl>,
     /// Whether the node republishes it; `ttl` then is the time for which it outlasts the node.
     /// Default: only without `ttl`. If it is false, the default of `ttl` is 24 h.
-    pub republish: Option<bool>,
+    pub(crate) republish: Option<bool>,
     /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
-    pub min_replicas: Option<u8>,
+    pub(crate) quorum: Option<u8>,
 }
 
 /// A key-value pair, a record, an announcement or a deletion that has its replicas.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Written {
+pub(crate) struct Written {
     /// The key in the DHT.
-    pub key: String,
+    pub(crate) key: String,
     /// The id of the node or key file that has signed it.
-    pub writer: String,
+    pub(crate) writer: String,
     /// The key of a pair as text, or the name of a record with its owner, as other nodes write it.
-    pub name: Option<String>,
+    pub(crate) name: Option<String>,
     /// The version.
-    pub version: u64,
+    pub(crate) version: u64,
     /// The version of the value that a pair or a record had before; null if it had none.
-    pub previous: Option<u64>,
+    pub(crate) previous: Option<u64>,
     /// Whether a concurrent write of the pair has replaced this version already.
-    pub superseded: bool,
+    pub(crate) superseded: bool,
     /// Its replicas.
     #[serde(flatten)]
-    pub replicas: Replicas,
+    pub(crate) replicas: Replicas,
     /// Whether the node republishes it until it is removed.
-    pub republished: bool,
+    pub(crate) republished: bool,
     /// When it expires without a republication.
-    pub expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 /// A version of a key-value pair or of a signed record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Record {
+pub(crate) struct Record {
     /// The key in the DHT.
-    pub key: String,
+    pub(crate) key: String,
     /// The version.
-    pub version: u64,
+    pub(crate) version: u64,
     /// Whether this version deletes the record.
-    pub deleted: bool,
+    pub(crate) deleted: bool,
     /// Whether this version has expired.
-    pub expired: bool,
+    pub(crate) expired: bool,
     /// The id of the node that has written the value of a pair.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub writer: Option<String>,
+    pub(crate) writer: Option<String>,
     /// The value; empty for a deletion and an expiry.
     #[serde(flatten)]
-    pub value: Value,
+    pub(crate) value: Value,
     /// When it expires without a republication; null for a deletion, an expiry, and a name in a
     /// network of members.
-    pub expires: Option<Timestamp>,
+    pub(crate) expires: Option<Timestamp>,
 }
 
 /// Bytes in JSON.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Value {
+pub(crate) struct Value {
     /// The bytes as text; null if they are not UTF-8.
-    pub value: Option<String>,
+    pub(crate) value: Option<String>,
     /// The bytes in base64 with padding (RFC 4648).
-    pub value_base64: String,
+    pub(crate) value_base64: String,
 }
 
 impl Value {
     /// Encodes bytes.
     #[must_use]
-    pub fn new(bytes: &[u8]) -> Self {
+    pub(crate) fn new(bytes: &[u8]) -> Self {
         Self {
             value: str::from_utf8(bytes).ok().map(str::to_owned),
             value_base64: BASE64_STANDARD.encode(bytes),
@@ -90,7 +90,7 @@ impl Value {
 
     /// The bytes; `None` if `value_base64` is invalid.
     #[must_use]
-    pub fn to_bytes(&self) -> Option<Vec<u8>> {
+    pub(crate) fn to_bytes(&self) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(&self.value_base64).ok()
     }
 }
@@ -99,90 +99,90 @@ impl Value {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct ProvidersQuery {
+pub(crate) struct ProvidersQuery {
     /// The most providers, 1 to 1000; of more providers, a random choice. Default 100.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    pub limit: Option<u16>,
+    pub(crate) limit: Option<u16>,
 }
 
 /// The providers of a key or a topic.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Providers {
+pub(crate) struct Providers {
     /// The key.
-    pub key: String,
+    pub(crate) key: String,
     /// The providers.
-    pub providers: Vec<Provider>,
+    pub(crate) providers: Vec<Provider>,
     /// Whether these are all providers. False if there may be more than `limit`, if the holders have
     /// refused providers for lack of space, or if too few holders have answered.
-    pub complete: bool,
+    pub(crate) complete: bool,
 }
 
 /// A node that has announced a key or a topic.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Provider {
+pub(crate) struct Provider {
     /// Its id.
-    pub id: String,
+    pub(crate) id: String,
     /// Its name, in a network of members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Its UDP addresses, if it is a server.
-    pub addresses: Vec<String>,
+    pub(crate) addresses: Vec<String>,
     /// The payload of its announcement.
     #[serde(flatten)]
-    pub payload: Value,
+    pub(crate) payload: Value,
     /// When the announcement expires without a republication.
-    pub expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 /// The parameters for listing leases.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
-pub struct LeasesQuery {
+pub(crate) struct LeasesQuery {
     /// `next` of the previous page.
     #[cfg_attr(test, param(pattern = "^[0-9a-fA-F]{64}$"))]
-    pub after: Option<String>,
+    pub(crate) after: Option<String>,
     /// The most leases of the page, 1 to 1000; a page also has all further leases of its last key.
     /// Default 100.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
-    pub limit: Option<u16>,
+    pub(crate) limit: Option<u16>,
 }
 
 /// A page of leases.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Leases {
+pub(crate) struct Leases {
     /// The leases, sorted by key.
-    pub leases: Vec<Lease>,
+    pub(crate) leases: Vec<Lease>,
     /// The position of the next page; null after the last page.
-    pub next: Option<String>,
+    pub(crate) next: Option<String>,
 }
 
 /// A record that the node republishes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Lease {
+pub(crate) struct Lease {
     /// The key in the DHT.
-    pub key: String,
+    pub(crate) key: String,
     /// The kind of record.
-    pub kind: LeaseKind,
+    pub(crate) kind: LeaseKind,
     /// The key that the writer has chosen, or the name of a signed record; null for an announcement,
     /// whose topic is not stored. U+FFFD replaces bytes that are not UTF-8.
-    pub name: Option<String>,
+    pub(crate) name: Option<String>,
     /// The exact bytes of the name, in base64 with padding (RFC 4648).
-    pub name_base64: Option<String>,
+    pub(crate) name_base64: Option<String>,
     /// The version.
-    pub version: u64,
+    pub(crate) version: u64,
     /// When it expires without a republication.
-    pub expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Lease {
     /// The exact bytes of the name; `None` for an announcement, or if `name_base64` is invalid.
     #[must_use]
-    pub fn name_bytes(&self) -> Option<Vec<u8>> {
+    pub(crate) fn name_bytes(&self) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(self.name_base64.as_ref()?).ok()
     }
 }
@@ -191,7 +191,7 @@ impl Lease {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum LeaseKind {
+pub(crate) enum LeaseKind {
     /// A key-value pair.
     Pair,
     /// A signed record.

@@ -21,7 +21,7 @@ pub struct Timestamp(pub UnixTime);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[1-9][0-9]{0,8}[smhd]?$"))]
 #[serde(into = "String", try_from = "String")]
-pub struct Ttl(pub Duration);
+pub(crate) struct Ttl(pub Duration);
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -14,8 +14,10 @@ use crate::cli::parse::parse_count;
 use crate::cli::progress::Progress;
 use crate::cli::session::join_settings;
 use crate::cli::signals::Signals;
-use crate::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, MAX_PARALLEL, SubnetSizes};
-use crate::{CrawlOptions, CrawlReport};
+use crate::crawl::{
+    CrawlOptions, CrawlProgress, CrawlReport, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, MAX_PARALLEL,
+    SubnetSizes,
+};
 
 /// Subnets in the table; the JSON has all that the crawl reports.
 const SHOWN_SUBNETS: usize = 5;
@@ -63,7 +65,10 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         let stopped = async { signal = Some(signals.recv().await) };
         let bar = Progress::nodes("crawling");
         let watch = |at: CrawlProgress| bar.set_count(at.resolved, at.discovered);
-        let crawl = node.crawl_until(options, stopped, watch).await?;
+        let crawl = node
+            .diagnostics()
+            .crawl_until(options, stopped, watch)
+            .await?;
         drop(bar);
         let output = Output::new(report_json(&crawl), report_text(&crawl));
         Ok(match signal {

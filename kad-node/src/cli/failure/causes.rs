@@ -10,11 +10,10 @@ use crate::api::types::{Code, Problem};
 use crate::files::GetFileError;
 use crate::files::directory::{DirectoryError, ExtractError, PackError};
 use crate::identity::KeyFileError;
+use crate::local_store::{DenyFileError, StoreError};
 use crate::members::AdoptionError;
-use crate::{
-    DenyFileError, JoinError, NodeError, PeerError, PeerErrorKind, QueryError, SpawnError,
-    StoreError,
-};
+use crate::peers::{PeerError, PeerErrorKind};
+use crate::{JoinError, NodeError, QueryError, SpawnError};
 
 impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Self {

@@ -319,7 +319,7 @@ impl Args {
             encrypt: self.is_encrypted(),
             parity: self.chunks.parity.map(|parity| parity.to_string()),
             ttl: self.ttl.map(Ttl),
-            min_replicas: self.replicas.min_replicas,
+            quorum: self.replicas.quorum,
         }
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn announce(
     ];
     let requested = &given_or(
         &settings.listen,
-        if node.is_standalone() {
+        if node.diagnostics().is_standalone() {
             sockets
         } else {
             &everywhere
@@ -71,7 +71,7 @@ pub(super) fn announce(
         addresses: texts(reachable(requested, sockets, &own_addresses())),
         listen: texts(bound(requested, sockets)),
         network: settings.network().to_owned(),
-        network_id: node.network().to_string(),
+        network_id: node.diagnostics().network().to_string(),
         mode: if node.is_client() {
             Mode::Client
         } else {

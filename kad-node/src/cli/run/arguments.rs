@@ -7,6 +7,7 @@ use std::path::{self, PathBuf};
 use std::time::Duration;
 
 use super::custom;
+use crate::Builder;
 use crate::cli::arguments::{ChunkArgs, JoinArgs};
 use crate::cli::config::keys::{Keys, parse_name};
 use crate::cli::config::{ContentSetting, ModeSetting, Settings, given_or};
@@ -20,7 +21,8 @@ use crate::cli::parse::{
 };
 use crate::cli::saved_settings::{Changes, SavedSettings};
 use crate::cli::{member, system_service};
-use crate::{Builder, DenyList, Mdns};
+use crate::local_store::DenyList;
+use crate::net::Mdns;
 
 /// The UDP port without `--listen`.
 const DEFAULT_PORT: u16 = 4000;

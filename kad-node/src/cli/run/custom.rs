@@ -5,13 +5,13 @@ use std::sync::Arc;
 use kad_core::ErrorChain;
 use tokio::task::spawn_blocking;
 
-use crate::Backend;
 use crate::api::MEMBER_FILE;
 use crate::api::types::Code;
 use crate::cli::config::Settings;
 use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
+use crate::local_store::Backend;
 
 /// Fails if a setting conflicts with the code of the daemon, so that neither is ignored.
 pub(super) fn check(settings: &Settings) -> Result<(), Failure> {

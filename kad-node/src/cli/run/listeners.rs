@@ -6,7 +6,7 @@ use serde::Serialize;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
-use crate::api::{Access, Api, GatewayContent, Hosts, serve};
+use crate::api::{Api, ApiAccess, GatewayContent, Hosts, serve};
 use crate::cli::admin::token::Token;
 use crate::cli::config::{ContentSetting, Settings};
 use crate::cli::data_directory::{BACKLOG, DataDirectory};
@@ -14,7 +14,7 @@ use crate::cli::failure::Failure;
 
 /// Open ports. Their connections wait until the node has started.
 pub(super) struct Listeners {
-    api: Option<(Port, Access)>,
+    api: Option<(Port, ApiAccess)>,
     gateway: Option<Port>,
     metrics: Option<Port>,
 }
@@ -99,7 +99,11 @@ impl Port {
         Hosts::new(self.address.ip(), settings.http_host.iter().cloned())
     }
 
-    fn access(&self, settings: &Settings, data: Option<&DataDirectory>) -> Result<Access, Failure> {
+    fn access(
+        &self,
+        settings: &Settings,
+        data: Option<&DataDirectory>,
+    ) -> Result<ApiAccess, Failure> {
         let data = data.ok_or_else(|| {
             Failure::usage("--api needs a data directory for its tokens")
                 .with_hint("give a directory with --data")
@@ -108,7 +112,7 @@ impl Port {
             tracing::warn!(address = %self.address, "the API has no TLS, so its tokens and data \
                 cross the network unencrypted");
         }
-        let access = Access::new(self.hosts(settings), &Token::Full.read_or_create(data)?);
+        let access = ApiAccess::new(self.hosts(settings), &Token::Full.read_or_create(data)?);
         Ok(access.read_token(&Token::ReadOnly.read_or_create(data)?))
     }
 

@@ -22,13 +22,13 @@ pub(super) async fn shut_down(
     let only_here = if has_left {
         Some(0)
     } else {
-        let counted = tokio::time::timeout(COUNT_TIMEOUT, node.replicas()).await;
+        let counted = tokio::time::timeout(COUNT_TIMEOUT, node.diagnostics().replicas()).await;
         counted
             .ok()
             .and_then(Result::ok)
             .map(|census| census.only_here)
     };
-    let stats = node.stats().await?.core;
+    let stats = node.diagnostics().stats().await?.core;
     let refused: Map<_, _> = (stats.refused.by_name().into_iter())
         .map(|(reason, count)| (reason.to_owned(), count.into()))
         .collect();

@@ -49,7 +49,7 @@ impl StartGuard {
 /// depends on peers: the first node has none, and a restart does not repair a network.
 pub(super) async fn report_running(node: Node) {
     notify("READY=1");
-    while node.contacts().await.is_ok() {
+    while node.peers().contacts().await.is_ok() {
         let is_sent = notify("WATCHDOG=1");
         if !is_sent {
             return;

@@ -16,7 +16,7 @@ use crate::cli::format::counted;
 use crate::cli::progress::Progress;
 use crate::cli::untrusted::Untrusted;
 use crate::files::{self, GetFileOptions, PutFileOptions};
-use crate::{AppNode, DEFAULT_TTL, KvOptions, PutOptions};
+use crate::{AppNode, DEFAULT_TTL};
 
 /// The demo keeps the file, and the copy that it reads, in memory.
 const MAX_FILE_BYTES: u64 = 1_000_000_000;
@@ -68,8 +68,11 @@ impl Content {
         match self {
             Self::Pair { key, value } => {
                 // Without a TTL, the writer would keep a further replica to republish the pair.
-                let options = KvOptions::default().ttl(DEFAULT_TTL).wait_for_all(true);
-                let stored = writer.kv().put(key, value.clone(), options).await;
+                let stored = writer
+                    .put(key, value.clone())
+                    .ttl(DEFAULT_TTL)
+                    .wait_for_all()
+                    .await;
                 let stored = stored.map_err(|error| failed("stored", ErrorChain(&error)))?;
                 let mut placement = format!(
                     "The key's hash is {}. The {} peers with the closest ids hold a replica.",
@@ -84,15 +87,14 @@ impl Content {
             Self::File(bytes) => {
                 let bar = Progress::bytes("storing the file", Some(bytes.len() as u64));
                 let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
-                let options =
-                    PutFileOptions::default().put(PutOptions::default().wait_for_all(true));
+                let options = PutFileOptions::default().wait_for_all(true);
                 let put = writer.files().put(&bytes[..], options, report).await;
                 let put = put.map_err(|error| failed("stored", ErrorChain(&error)))?;
                 let placement = format!(
                     "Its key is {}. It has {}, each on at least {}.",
                     short_id(put.key),
                     counted(put.chunks, "chunk"),
-                    counted(put.min_replicas as u64, "node")
+                    counted(put.fewest_replicas as u64, "node")
                 );
                 Ok((put.key, placement))
             }
@@ -103,7 +105,7 @@ impl Content {
     pub(super) async fn verify(&self, reader: &AppNode, key: Key) -> Result<(), Failure> {
         let copy = match self {
             Self::Pair { key, .. } => {
-                let pair = reader.kv().get(key).await;
+                let pair = reader.get(key).await;
                 let pair = pair.map_err(|error| failed("read", ErrorChain(&error)))?;
                 let pair = pair.ok_or_else(|| failed("read", "no node has it"))?;
                 pair.value.to_vec()

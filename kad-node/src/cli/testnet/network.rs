@@ -17,8 +17,9 @@ use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::format::counted;
 use crate::cli::progress::Progress;
+use crate::net::QuicLimits;
 use crate::unstable::Internals;
-use crate::{AppNode, Apps, Builder, Config, QuicLimits};
+use crate::{AppNode, Apps, Builder, Config};
 
 /// Nodes that join, or repair, at a time.
 const PARALLELISM: usize = 8;
@@ -78,7 +79,7 @@ impl Network {
     pub(super) async fn mean_contacts(&self) -> Result<usize, Failure> {
         let mut sum = 0;
         for node in &self.nodes {
-            sum += node.contacts().await?.len();
+            sum += node.peers().contacts().await?.len();
         }
         Ok(sum / self.nodes.len())
     }
@@ -112,7 +113,7 @@ impl Network {
             .iter()
             .filter(|node| !victims.contains(&node.id()))
         {
-            let contacts = node.contacts().await?;
+            let contacts = node.peers().contacts().await?;
             let distances = contacts.iter().map(|(_, contact)| contact.id.distance(key));
             let own_distance = node.id().distance(key);
             let first_hop = distances.fold(own_distance, Ord::min);
@@ -138,7 +139,7 @@ impl Network {
         let config = Config::default();
         let mut holders = BTreeMap::new();
         for node in &self.nodes {
-            let mut records = node.local_records(None);
+            let mut records = node.local_store().records(None);
             while let Some(record) = records.try_next().await? {
                 let replication_factor = config.replicas(record.entry.content.replicas());
                 let replicas = holders.entry(record.entry.key).or_insert_with(|| Replicas {
@@ -209,11 +210,11 @@ impl Network {
 
 /// Does now what a node does once an hour: it pings its contacts, and then runs a repair.
 async fn heal(node: &AppNode) -> Result<(), Failure> {
-    let contacts = node.contacts().await?;
+    let contacts = node.peers().contacts().await?;
     // The routing table learns the results.
     join_all(contacts.into_iter().map(|(_, contact)| node.ping(contact))).await;
     // A health check starts a repair.
-    node.health().await?;
+    node.diagnostics().health().await?;
     Ok(())
 }
 

@@ -8,7 +8,8 @@ use super::short_id;
 use crate::api::types::Code;
 use crate::cli::failure::Failure;
 use crate::cli::format::{Columns, counted};
-use crate::{Node, NodeAddress, TracedRequest};
+use crate::diagnostics::TracedRequest;
+use crate::{Node, NodeAddress};
 
 /// The leading bits of a distance that are shown. They tell 1,000 nodes apart.
 const SHOWN_BITS: u32 = 16;
@@ -25,7 +26,7 @@ pub(super) struct Route {
 impl Route {
     /// Runs a lookup.
     pub(super) async fn trace(reader: &Node, key: Key) -> Result<Self, Failure> {
-        let (traced, _) = reader.trace(key).await?;
+        let (traced, _) = reader.diagnostics().trace(key).await?;
         let Some(closest) = traced.closest.first() else {
             return Err(Failure::new(Code::NoAnswer, "no node has answered"));
         };

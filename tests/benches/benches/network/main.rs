@@ -14,7 +14,6 @@ use std::error::Error;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum, value_parser};
-use kad_node::PutOptions;
 
 use self::network::{Network, Setup, Summary};
 
@@ -185,16 +184,20 @@ async fn churn(args: &Args, report: &mut Report) -> Measured {
     };
     let ops = args.ops(300);
     let concurrency = args.concurrency.into();
-    let options = PutOptions::default();
+    let wait_for_all = false;
     let mut network = Network::start(setup).await?;
     report.check("joins", &network.join(args.nodes(25) - 1, 8).await);
     report.add_latencies("lookup", "", &network.lookups(0..ops, 1).await);
-    report.add_latencies("put", "", &network.puts(0..ops, concurrency, options).await);
+    report.add_latencies(
+        "put",
+        "",
+        &network.puts(0..ops, concurrency, wait_for_all).await,
+    );
     report.add_latencies("get", "", &network.gets(0..ops, concurrency).await);
     network.kill(args.kill.unwrap_or(25));
     // At the same time, so that both run into freshly killed nodes.
     let (puts, gets) = tokio::join!(
-        network.puts(ops..2 * ops, concurrency.div_ceil(2), options),
+        network.puts(ops..2 * ops, concurrency.div_ceil(2), wait_for_all),
         network.gets(0..ops, concurrency.div_ceil(2))
     );
     report.add_latencies("put", "_with_dead", &puts);
@@ -210,10 +213,10 @@ async fn rates(args: &Args, report: &mut Report) -> Measured {
     report.check("joins", &network.join(args.nodes(100) - 1, 8).await);
     let warm_up = network.lookups(ops..ops + WARM_UP_LOOKUPS, 1).await;
     report.check("lookups", &warm_up);
-    let options = PutOptions::default().wait_for_all(true);
+    let wait_for_all = true;
     for (name, summary) in [
         ("lookup", network.lookups(0..ops, concurrency).await),
-        ("put", network.puts(0..ops, concurrency, options).await),
+        ("put", network.puts(0..ops, concurrency, wait_for_all).await),
         ("get", network.gets(0..ops, concurrency).await),
     ] {
         let rate = summary.count as f64 / summary.elapsed.as_secs_f64();
@@ -278,10 +281,10 @@ async fn joins(args: &Args, report: &mut Report) -> Measured {
 
 async fn dead(args: &Args, report: &mut Report) -> Measured {
     let ops = args.ops(300);
-    let options = PutOptions::default();
+    let wait_for_all = false;
     let mut network = Network::start(args.setup()).await?;
     report.check("joins", &network.join(args.nodes(500) - 1, 8).await);
-    report.add_latencies("put", "", &network.puts(0..ops, 1, options).await);
+    report.add_latencies("put", "", &network.puts(0..ops, 1, wait_for_all).await);
     report.add_latencies("get", "", &network.gets(0..ops, 1).await);
     network.kill(args.kill.unwrap_or(15));
     // New values, so that the readers have no more connections to the holders than before.
@@ -289,7 +292,7 @@ async fn dead(args: &Args, report: &mut Report) -> Measured {
     report.add_latencies(
         "put",
         "_with_dead",
-        &network.puts(values.clone(), 1, options).await,
+        &network.puts(values.clone(), 1, wait_for_all).await,
     );
     report.add_latencies("get", "_with_dead", &network.gets(values, 1).await);
     Ok(())
@@ -298,7 +301,7 @@ async fn dead(args: &Args, report: &mut Report) -> Measured {
 async fn latencies(args: &Args, report: &mut Report) -> Measured {
     let ops = args.ops(300);
     let concurrency = LATENCY_CONCURRENCY;
-    let options = PutOptions::default();
+    let wait_for_all = false;
     let mut network = Network::start(args.setup()).await?;
     let joins = network.join(args.nodes(300) - 1, 16).await;
     report.add_latencies("join", "", &joins);
@@ -308,7 +311,7 @@ async fn latencies(args: &Args, report: &mut Report) -> Measured {
     report.add_latencies(
         "put",
         "",
-        &network.puts(keys(1), concurrency, options).await,
+        &network.puts(keys(1), concurrency, wait_for_all).await,
     );
     report.add_latencies("get", "", &network.gets(keys(1), concurrency).await);
     report.add_latencies(
@@ -327,7 +330,10 @@ async fn latencies(args: &Args, report: &mut Report) -> Measured {
         ("get", network.gets(keys(1), concurrency).await),
         ("pair_get", network.pair_gets(keys(2), concurrency).await),
         ("lookup", network.lookups(keys(3), concurrency).await),
-        ("put", network.puts(keys(4), concurrency, options).await),
+        (
+            "put",
+            network.puts(keys(4), concurrency, wait_for_all).await,
+        ),
         ("pair_put", network.pair_puts(keys(5), concurrency).await),
     ] {
         report.add_latencies(name, "_with_dead", &summary);

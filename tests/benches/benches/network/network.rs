@@ -10,7 +10,8 @@ use futures::stream::{self, StreamExt as _};
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, NodeId, Parameters};
 use kad_net::quic::QuicLimits;
-use kad_node::{Builder, KvOptions, Mdns, Node, PutOptions, WireAddress as _};
+use kad_node::net::{Mdns, WireAddress as _};
+use kad_node::{Builder, Node};
 use kad_store::{RedbBackend, RedbConfig};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
@@ -104,7 +105,11 @@ impl Network {
             async move {
                 let node = builder.spawn().await.expect("a node starts");
                 let joined = node.joined().await;
-                let stats = node.stats().await.expect("the node is running");
+                let stats = node
+                    .diagnostics()
+                    .stats()
+                    .await
+                    .expect("the node is running");
                 let joined = joined.inspect_err(|error| eprintln!("error: node {number}: {error}"));
                 (node, joined.ok().map(|()| stats.transport.dialled))
             }
@@ -144,12 +149,14 @@ impl Network {
         &self,
         numbers: Range<usize>,
         concurrency: usize,
-        options: PutOptions,
+        wait_for_all: bool,
     ) -> Summary {
         let puts = numbers.map(|number| {
-            let node = self.node(number).clone();
-            let value = self.value(number);
-            async move { node.put(value, options).await.is_ok() }
+            let mut put = self.node(number).immutable().put(self.value(number));
+            if wait_for_all {
+                put = put.wait_for_all();
+            }
+            async move { put.await.is_ok() }
         });
         self.measure(puts.collect(), concurrency).await
     }
@@ -166,7 +173,9 @@ impl Network {
             let mut readers = (first..first + self.nodes.len()).map(|number| self.node(number));
             let reader = readers.find(|reader| !holders.contains(&reader.id()));
             let reader = reader.unwrap_or_else(|| self.node(first)).clone();
-            async move { matches!(reader.get(key).await, Ok(Some(found)) if found.bytes == value) }
+            async move {
+                matches!(reader.immutable().get(key).await, Ok(Some(found)) if found.bytes == value)
+            }
         });
         self.measure(gets.collect(), concurrency).await
     }
@@ -178,10 +187,7 @@ impl Network {
             let value = self.value(number);
             async move {
                 let key = number.to_be_bytes();
-                node.kv()
-                    .put(key, value, KvOptions::default())
-                    .await
-                    .is_ok()
+                node.put(key, value).await.is_ok()
             }
         });
         self.measure(puts.collect(), concurrency).await
@@ -193,7 +199,7 @@ impl Network {
             let reader = self.node(number + self.nodes.len() / 2).clone();
             let value = self.value(number);
             async move {
-                let found = reader.kv().get(number.to_be_bytes()).await;
+                let found = reader.get(number.to_be_bytes()).await;
                 matches!(found, Ok(Some(pair)) if pair.value == value)
             }
         });
@@ -287,7 +293,7 @@ impl Network {
     /// The work since the start.
     async fn cost(&self) -> Cost {
         let mut cost = Cost::default();
-        for stats in join_all(self.nodes.iter().map(Node::stats)).await {
+        for stats in join_all(self.nodes.iter().map(|node| node.diagnostics().stats())).await {
             let stats = stats.expect("the node is running");
             cost.handshakes += stats.transport.dialled;
             cost.requests += stats.core.requests_sent;

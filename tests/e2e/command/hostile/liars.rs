@@ -159,7 +159,7 @@ async fn node(entry_points: &[SocketAddr]) -> Node {
         soon(node.joined()).await.unwrap();
         // Joining ends with the first answer; wait for all.
         soon(async {
-            while node.contacts().await.unwrap().len() < entry_points.len() {
+            while node.peers().contacts().await.unwrap().len() < entry_points.len() {
                 tokio::task::yield_now().await;
             }
         })
@@ -197,12 +197,12 @@ async fn invalid_answers_are_never_forwarded_and_are_counted() {
     for (number, (name, lie)) in (0..).zip(lies()) {
         let liar = liar(100 + number, lie);
         let node = node(&[entry_point(&liar.local())]).await;
-        let before = node.stats().await.unwrap().core;
-        match soon(node.get(value(TRUTH).key())).await {
+        let before = node.diagnostics().stats().await.unwrap().core;
+        match soon(node.immutable().get(value(TRUTH).key())).await {
             Ok(None) | Err(NodeError::Query(_)) => {}
             other => panic!("{name}: {other:?}"),
         }
-        let after = node.stats().await.unwrap().core;
+        let after = node.diagnostics().stats().await.unwrap().core;
         assert_eq!(
             after.invalid_responses,
             before.invalid_responses + 1,
@@ -217,12 +217,12 @@ async fn invalid_answers_about_a_signed_record_are_never_forwarded() {
     for (number, (name, lie)) in (0..).zip(lies()) {
         let liar = liar(200 + number, lie);
         let node = node(&[entry_point(&liar.local())]).await;
-        let before = node.stats().await.unwrap().core;
-        match soon(node.get_mutable(&key(OWNER).public(), SALT)).await {
+        let before = node.diagnostics().stats().await.unwrap().core;
+        match soon(node.signed().get(key(OWNER).node_id(), SALT)).await {
             Ok(None) | Err(NodeError::Query(_)) => {}
             other => panic!("{name}: {other:?}"),
         }
-        let after = node.stats().await.unwrap().core;
+        let after = node.diagnostics().stats().await.unwrap().core;
         assert_eq!(
             after.invalid_responses,
             before.invalid_responses + 1,
@@ -243,9 +243,11 @@ async fn lookups_succeed_despite_malicious_nodes() {
             .to_vec();
         entry_points.push(entry_point(holder.local()));
         let node = node(&entry_points).await;
-        let found = soon(node.get(value(TRUTH).key())).await.unwrap();
+        let found = soon(node.immutable().get(value(TRUTH).key()))
+            .await
+            .unwrap();
         assert_eq!(found.expect(name).bytes, TRUTH, "{name}");
-        let found = soon(node.get_mutable(&key(OWNER).public(), SALT))
+        let found = soon(node.signed().get(key(OWNER).node_id(), SALT))
             .await
             .unwrap();
         assert_eq!(found.expect(name).value, TRUTH, "{name}");
@@ -259,8 +261,13 @@ async fn contacts_with_another_identity_are_counted_and_removed() {
     let unknown = |n| Contact::new(NodeId::from_limbs([n, n, n, n]), address.clone());
     let liar = liar(401, values(Vec::new(), (1..=20).map(unknown).collect()));
     let node = node(&[entry_point(&liar.local())]).await;
-    assert!(soon(node.get(value(TRUTH).key())).await.unwrap().is_none());
-    let core = node.stats().await.unwrap().core;
+    assert!(
+        soon(node.immutable().get(value(TRUTH).key()))
+            .await
+            .unwrap()
+            .is_none()
+    );
+    let core = node.diagnostics().stats().await.unwrap().core;
     assert!(core.failures >= 1, "{core:?}");
     assert_eq!((core.contacts, core.in_flight), (1, 0), "{core:?}");
     soon(node.ping(liar.local())).await.unwrap();

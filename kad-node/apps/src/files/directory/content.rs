@@ -9,7 +9,7 @@ use miniz_oxide::{DataFormat, MZFlush, MZStatus};
 use rawzip::Crc32;
 
 use super::source::{Cursor, MAX_PIECE};
-use super::{Defect, DirectoryError, Entry, Source};
+use super::{Defect, DirectoryEntry, DirectoryError, Source};
 
 pub(super) const LOCAL_SIGNATURE: &[u8] = b"PK\x03\x04";
 
@@ -21,7 +21,7 @@ pub(super) const LOCAL_HEADER: u64 = 30;
 pub(super) const MAX_LOCAL_HEADER: u64 = LOCAL_HEADER + 2 * u16::MAX as u64;
 
 /// Reads the local header of an entry, and returns the offset of its data.
-async fn locate_data(cursor: &mut Cursor, entry: &Entry) -> Result<u64, DirectoryError> {
+async fn locate_data(cursor: &mut Cursor, entry: &DirectoryEntry) -> Result<u64, DirectoryError> {
     cursor.skip_to(entry.row.offset).await?;
     let header = cursor.read_to(entry.row.offset + LOCAL_HEADER).await?;
     if !header.starts_with(LOCAL_SIGNATURE) {
@@ -38,7 +38,7 @@ async fn locate_data(cursor: &mut Cursor, entry: &Entry) -> Result<u64, Director
 /// Decodes one entry from its start. It does not own the cursor, so that one read can serve many
 /// entries.
 pub(super) struct Decoder {
-    entry: Entry,
+    entry: DirectoryEntry,
     /// The offset in the archive at which the data ends.
     end: u64,
     /// Bytes of content that have not been returned yet.
@@ -52,7 +52,10 @@ pub(super) struct Decoder {
 
 impl Decoder {
     /// Advances the cursor to the data of the entry.
-    pub(super) async fn open(cursor: &mut Cursor, entry: Entry) -> Result<Self, DirectoryError> {
+    pub(super) async fn open(
+        cursor: &mut Cursor,
+        entry: DirectoryEntry,
+    ) -> Result<Self, DirectoryError> {
         let start = locate_data(cursor, &entry).await?;
         cursor.skip_to(start).await?;
         let row = entry.row;
@@ -135,7 +138,7 @@ impl RangeReader {
     /// Starts to read a range, which must be within the entry and not empty.
     pub(super) async fn open(
         source: impl Source,
-        entry: Entry,
+        entry: DirectoryEntry,
         range: Range<u64>,
     ) -> Result<Self, DirectoryError> {
         let row = entry.row;

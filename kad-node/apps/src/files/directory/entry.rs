@@ -23,7 +23,7 @@ pub enum EntryKind {
 
 /// A file, directory or link in an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct DirectoryEntry {
     /// The path from the root, without a slash at either end. It may contain any byte but NUL.
     pub path: Vec<u8>,
     /// The type.
@@ -40,7 +40,7 @@ pub struct Entry {
     pub(super) row: Row,
 }
 
-impl Entry {
+impl DirectoryEntry {
     /// The last component of the path; empty for the root.
     pub fn name(&self) -> &[u8] {
         self.path

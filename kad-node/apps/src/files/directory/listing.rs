@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Defect, DirectoryError, Entry, EntryKind, MAX_LISTING, MAX_PATH};
+use super::{Defect, DirectoryEntry, DirectoryError, EntryKind, MAX_LISTING, MAX_PATH};
 
 /// Bytes that a row counts towards [`MAX_LISTING`] on every platform, without its path.
 const ROW_BYTES: usize = 64;
@@ -128,8 +128,8 @@ impl Listing {
         row.path(&self.paths)
     }
 
-    pub(super) fn entry(&self, row: &Row) -> Entry {
-        Entry {
+    pub(super) fn entry(&self, row: &Row) -> DirectoryEntry {
+        DirectoryEntry {
             path: self.path(row).to_vec(),
             kind: row.kind,
             size: row.size,

@@ -86,7 +86,7 @@ fn list(source: &impl Source) -> Result<Directory, DirectoryError> {
 }
 
 fn content(
-    entry: &Entry,
+    entry: &DirectoryEntry,
     source: &impl Source,
     range: Range<u64>,
 ) -> Result<Vec<u8>, DirectoryError> {

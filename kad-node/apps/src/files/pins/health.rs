@@ -5,7 +5,8 @@ use std::fmt;
 use std::time::Duration;
 
 use kad_core::{Key, NodeId};
-use kad_dht::{ApplicationProblem, HealthState, NetworkKind, NodeError};
+use kad_dht::diagnostics::{ApplicationProblem, HealthState};
+use kad_dht::{NetworkKind, NodeError};
 use kad_store::Store;
 use tokio::time::{Instant, timeout_at};
 
@@ -20,7 +21,7 @@ const QUICK_PINS: Duration = Duration::from_secs(1);
 const MAX_NAMED: usize = 5;
 
 /// A reason why the pins of a node are not healthy; see
-/// [`Problem::downcast_ref`](kad_dht::Problem::downcast_ref). A file has at most one of these problems.
+/// [`Problem::downcast_ref`](kad_dht::diagnostics::HealthProblem::downcast_ref). A file has at most one of these problems.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PinProblem {
@@ -152,7 +153,7 @@ impl Pins<'_> {
         let files = self.affected(incomplete.into_keys().collect()).await?;
         problems.extend(files.map(|files| PinProblem::Incomplete { files, error }));
         // Without peers all files have one replica, which the census has reported.
-        if !is_degraded || !self.node.contacts().await?.is_empty() {
+        if !is_degraded || !self.node.peers().contacts().await?.is_empty() {
             let files = self.affected(under_replicated).await?;
             problems.extend(files.map(PinProblem::UnderReplicated));
         }
@@ -177,7 +178,7 @@ impl Pins<'_> {
     /// Counts the chunks that the census does not cover, and all chunks if files have to be named.
     async fn count_for_health(self, is_degraded: bool) -> Result<Vec<FileReplicas>, NodeError> {
         // In an open network, the census is a sample.
-        let task = if is_degraded || self.node.network_kind() == NetworkKind::Open {
+        let task = if is_degraded || self.node.diagnostics().network_kind() == NetworkKind::Open {
             Task::Count
         } else {
             Task::CountElsewhere

@@ -6,7 +6,8 @@
 use futures::future::select_all;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use kad_core::{Key, QueryError};
-use kad_dht::{NodeError, PutOptions};
+use kad_dht::NodeError;
+use kad_dht::unstable::WriteOptions;
 use tokio::io::AsyncRead;
 
 use super::secrets::check_secret;
@@ -188,7 +189,7 @@ impl<'a> Names<'a> {
             mark(editor)
         });
         edited.await?;
-        let written = Box::pin(self.write_record(&version, PutOptions::default())).await;
+        let written = Box::pin(self.write_record(&version, WriteOptions::default())).await;
         written.map_err(|source| PinError::Unconfirmed {
             file: Box::new(file.into()),
             source,
@@ -329,7 +330,7 @@ impl<'a> Names<'a> {
     /// it is this node's own name.
     ///
     /// # Errors
-    /// [`PinError::Owner`]. The errors of the stream are those of [`Node::watch`](kad_dht::Node::watch).
+    /// [`PinError::Owner`]. The errors of the stream are those of a [`Watch`](kad_dht::Watch).
     pub fn watch(
         self,
         name: &Name,

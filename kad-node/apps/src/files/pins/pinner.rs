@@ -12,8 +12,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::stream::{self, Stream, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, UnixTime};
+use kad_dht::NodeError;
 use kad_dht::unstable::TaskGuard;
-use kad_dht::{NodeError, WatchOptions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
@@ -80,7 +80,7 @@ async fn complete_pins(node: &AppNode) -> Infallible {
         let round = async {
             collect_downloads(&mut downloads)?;
             release_leases(node).await?;
-            if let Some(error) = node.store_error() {
+            if let Some(error) = node.local_store().error() {
                 return Err(NodeError::Store(error));
             }
             check_after_rebuild(node, &mut checked_rebuilds).await?;
@@ -117,7 +117,7 @@ fn collect_downloads(downloads: &mut Downloads) -> Result<(), NodeError> {
 
 /// Warns of an error of the store, unless the store has reported that it fails as a whole.
 fn log_failure(node: &AppNode, error: &NodeError) {
-    if matches!(error, NodeError::Store(_)) && node.store_error().is_none() {
+    if matches!(error, NodeError::Store(_)) && node.local_store().error().is_none() {
         tracing::warn!(error = %ErrorChain(&error), "pins and names cannot be read or saved; the node keeps trying");
     } else {
         tracing::debug!(error = %ErrorChain(&error), "the upkeep of pins and names has failed");
@@ -273,7 +273,7 @@ async fn follow_names(node: &AppNode) -> Infallible {
 /// update fails.
 async fn follow(node: AppNode, key: Key, name: Name) {
     let is_complete = || async { matches!(node.names().is_fetching(&name).await, Ok(false)) };
-    let mut changes = node.watch(key, WatchOptions::default());
+    let mut changes = node.signed().watch_by_key(key);
     let mut delay = Duration::MAX;
     loop {
         delay = match timeout(delay, changes.next()).await {
@@ -344,11 +344,12 @@ async fn count_replicas(node: &AppNode) -> Infallible {
             let _ = row_changes.changed().await;
             continue;
         }
-        let Ok(stats) = node.stats().await else {
+        let Ok(stats) = node.diagnostics().stats().await else {
             continue;
         };
         let began = Instant::now();
-        let is_compared = node.is_storing() && node.network_kind().is_trusted();
+        let is_compared =
+            node.diagnostics().is_storing() && node.diagnostics().network_kind().is_trusted();
         if !is_compared {
             // The next count makes up for a failure.
             let _ = node.internals().count_republished().await;

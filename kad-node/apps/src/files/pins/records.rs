@@ -6,7 +6,8 @@
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::record::Slot;
 use kad_core::{ErrorChain, Key, Kind, QueryError, UnixTime};
-use kad_dht::{Change, MutableOptions, NodeError, PutOptions, WatchOptions};
+use kad_dht::unstable::{WriteOptions, with_options};
+use kad_dht::{Change, NodeError};
 use kad_store::{Meta, Store, StoreError};
 
 use super::editor::{EditError, Editor};
@@ -36,7 +37,12 @@ impl Names<'_> {
     /// Reads the record of a name from its holders, and returns its version and its expiry.
     pub(super) async fn read_record(self, name: &Name) -> Result<(Version, UnixTime), PinError> {
         let exact = self.qualify(name)?;
-        let found = self.pins.node.read_mutable(self.record_key(&exact)).await?;
+        let found = self
+            .pins
+            .node
+            .signed()
+            .get_by_key(self.record_key(&exact))
+            .await?;
         let Some(Change::Written(record)) = found else {
             return Err(PinError::UnknownName(name.clone()));
         };
@@ -58,7 +64,7 @@ impl Names<'_> {
         if node.is_member() {
             return Ok(None);
         }
-        match node.read_mutable(self.record_key(name)).await {
+        match node.signed().get_by_key(self.record_key(name)).await {
             Ok(Some(Change::Written(record))) => Ok(Some((record.version, file_of(&record.value)))),
             Ok(Some(change)) => Ok(Some((change.version(), None))),
             Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => Ok(None),
@@ -94,7 +100,7 @@ impl Names<'_> {
     pub(super) async fn write_record(
         self,
         version: &Version,
-        options: PutOptions,
+        options: WriteOptions,
     ) -> Result<(), NodeError> {
         let node = self.pins.node;
         if node.is_member() {
@@ -103,8 +109,8 @@ impl Names<'_> {
         let name = &version.name;
         let value = version.value();
         let put = options.republish(true).ttl(node.rules().max_ttl);
-        let options = MutableOptions::default().put(put).version(version.version);
-        let write = || node.put_mutable(node.keypair(), name.salt().as_bytes(), &value, options);
+        let write =
+            || with_options(node.signed().put(name.salt(), &value), put).version(version.version);
         if let Err(error) = write().await {
             tracing::debug!(%name, error = %ErrorChain(&error), "a name could not be written; retrying");
             tokio::time::sleep(2 * node.internals().config().tuning.rewrite_interval).await;
@@ -136,8 +142,10 @@ impl Names<'_> {
         let end_lease = move |store: &mut Store| store.stop_republishing(&slot, true);
         node.internals().storage().shrink(end_lease).await?;
         self.set_row(name, None).await?;
-        let options = MutableOptions::default().version(version);
-        let deleted = node.delete_mutable(node.keypair(), name.salt().as_bytes(), options);
+        let deleted = node
+            .signed()
+            .delete(name.salt().as_bytes())
+            .version(version);
         if let Err(error) = deleted.await {
             tracing::warn!(%name, error = %ErrorChain(&error), "a removed name could not be deleted at other nodes, and will expire there");
         }
@@ -227,7 +235,7 @@ impl Names<'_> {
             }
             Some((version, other)) if version >= newest.version && other != Some(file) => {}
             Some((version, _)) if version == newest.version && !row.is_unpublished => {}
-            _ => return Ok(self.write_record(&newest, PutOptions::default()).await?),
+            _ => return Ok(self.write_record(&newest, WriteOptions::default()).await?),
         }
         if row.is_unpublished {
             self.set_row(name, Some(NameRow::new(name.clone()))).await?;
@@ -268,7 +276,7 @@ impl Names<'_> {
     ) -> Result<BoxStream<'static, Result<Option<Version>, NodeError>>, PinError> {
         let name = self.qualify(name)?;
         let key = self.record_key(&name);
-        let changes = self.pins.node.watch(key, WatchOptions::default());
+        let changes = self.pins.node.signed().watch_by_key(key);
         let version = move |change: Change| match change {
             Change::Written(record) => Some(Version {
                 name: name.clone(),

@@ -8,8 +8,8 @@ use std::pin::pin;
 
 use futures::stream::{self, Stream, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, NodeId};
-use kad_dht::unstable::{Check, HolderCount, HolderCounter};
-use kad_dht::{NetworkKind, NodeError, PutOptions};
+use kad_dht::unstable::{Check, HolderCount, HolderCounter, WriteOptions};
+use kad_dht::{NetworkKind, NodeError};
 use kad_store::{Meta, StoreError};
 
 use super::{PinError, PinFilter, Pins};
@@ -282,9 +282,9 @@ impl<'a> Survey<'a> {
     async fn store_again(&self, key: Key) -> Result<HolderCount, NodeError> {
         let node = self.node;
         if let Ok(Some(value)) = ChunkStore::get(node, key).await {
-            let options = PutOptions::default()
+            let options = WriteOptions::default()
                 .ttl(node.files().replica_ttl())
-                .min_replicas(1)
+                .quorum(1)
                 .wait_for_all(true);
             if let Err(error) = ChunkStore::put(node, value.content, &value.bytes, options).await {
                 tracing::debug!(%key, error = %ErrorChain(&error), "a chunk could not be stored again");
@@ -300,7 +300,7 @@ impl<'a> Survey<'a> {
         let replication_factor = (count.possible() + self.unreachable)
             .max(least)
             .min(configured);
-        let needed = match self.node.network_kind() {
+        let needed = match self.node.diagnostics().network_kind() {
             NetworkKind::Cluster | NetworkKind::Private => replication_factor,
             NetworkKind::Open => replication_factor / 2 + 1,
         };

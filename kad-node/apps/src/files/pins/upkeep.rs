@@ -17,7 +17,7 @@ pub(super) async fn follow_holders(node: &AppNode) -> Infallible {
     let mut events = node.events();
     let mut known = Vec::new();
     loop {
-        let storing = node.storing_nodes().await.unwrap_or_default();
+        let storing = node.cluster().storing_nodes().await.unwrap_or_default();
         let storing: Vec<_> = storing.into_iter().map(|node| node.contact.id).collect();
         if known.iter().all(|id| storing.contains(id)) || node.pins().check_all().await.is_ok() {
             known = storing;

@@ -74,7 +74,7 @@ async fn exchange(node: &AppNode) -> Result<Infallible, NodeError> {
             .reader()
             .fingerprint(Segment::SHARED)
             .map_err(|_| NodeError::Stopped)?;
-        let mut peers = node.peers().await?;
+        let mut peers = node.peers().list().await?;
         peers.retain(|peer| peer.failures == 0);
         partners.retain(|id, partner| {
             partner.is_comparing || peers.iter().any(|peer| peer.contact.id == *id)
@@ -83,7 +83,8 @@ async fn exchange(node: &AppNode) -> Result<Infallible, NodeError> {
             shared.set_current(shared.is_only_member());
         }
         let interval = node
-            .store_error()
+            .local_store()
+            .error()
             .map_or(IDLE_INTERVAL, |_| FAILING_STORE_INTERVAL);
         for peer in peers {
             let id = peer.contact.id;

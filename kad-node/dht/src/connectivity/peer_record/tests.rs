@@ -9,8 +9,9 @@ use kad_net::nat::reachability::ProbeProgress;
 
 use super::*;
 use crate::connectivity::mode::{Mode, ModePolicy};
+use crate::local_store::DenyList;
 use crate::transport::DynTransport;
-use crate::{Builder, DenyList, MutableOptions, Node, NodeLocation};
+use crate::{Builder, Node, NodeLocation};
 
 /// Timeout, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -273,13 +274,13 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
 async fn a_node_whose_clock_was_set_back_is_found() {
     let (network, nodes) = network(4).await;
     // A record that this node published when its clock was years ahead.
-    let ahead = MutableOptions {
-        version: Some(u64::MAX / 2),
-        ..MutableOptions::default()
-    };
+    let ahead = u64::MAX / 2;
     let value = relayed(4).peer_record.encode().unwrap();
     nodes[0]
-        .put_mutable(&keypair(9), b"", value, ahead)
+        .signed()
+        .put(b"", value)
+        .owner(&keypair(9))
+        .version(ahead)
         .await
         .unwrap();
     let client = node(&network, 9, Node::builder().mode(ModePolicy::Client)).await;
@@ -332,7 +333,11 @@ async fn peer_records_of_denied_nodes_are_not_returned() {
     .await;
     let list: DenyList = format!("node {}", client.id()).parse().unwrap();
     // Responses of others are filtered too.
-    nodes[1].set_deny_list(list.clone()).await.unwrap();
+    nodes[1]
+        .local_store()
+        .set_deny_list(list.clone())
+        .await
+        .unwrap();
     assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
     wait_until_found(
         &nodes[0],
@@ -341,7 +346,10 @@ async fn peer_records_of_denied_nodes_are_not_returned() {
     )
     .await;
     for node in [&nodes[0], &nodes[2], &nodes[3]] {
-        node.set_deny_list(list.clone()).await.unwrap();
+        node.local_store()
+            .set_deny_list(list.clone())
+            .await
+            .unwrap();
     }
     let other = node(&network, 10, Node::builder()).await;
     assert_eq!(other.find_node(client.id()).await.unwrap(), None);
@@ -352,12 +360,12 @@ async fn the_mode_follows_reachability_and_others_notice() {
     let (network, nodes) = network(6).await;
     let (sender, reachability) = watch::channel(relayed(2));
     let node = started(&network, 9, Node::builder(), Some(reachability)).await;
-    let mut mode = node.mode();
+    let mut mode = node.diagnostics().mode();
     assert!(node.is_client() && !node.is_storing());
     let is_known = async |wanted: bool| {
         let polling = async {
             loop {
-                let contacts = nodes[0].contacts().await.unwrap();
+                let contacts = nodes[0].peers().contacts().await.unwrap();
                 if contacts.iter().any(|(_, contact)| contact.id == node.id()) == wanted {
                     return;
                 }

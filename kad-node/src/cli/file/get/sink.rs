@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::DiskSpace;
 use crate::cli::client::file::RemoteFile;
 use crate::cli::failure::Failure;
 use crate::cli::output::{is_json, stdout, stdout_failure};
 use crate::files::ResumableFile;
+use crate::local_store::DiskSpace;
 
 pub(super) enum Sink {
     /// A regular file, which is created or replaced once it is complete.

@@ -118,7 +118,7 @@ async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others(
     let transport = transport(90, ModePolicy::Auto);
     let newcomer = newcomer(90, &transport, &transports[0], TIMEOUT).await;
     newcomer.joined().await.unwrap();
-    let mut mode = newcomer.mode();
+    let mut mode = newcomer.diagnostics().mode();
     let is_server =
         tokio::time::timeout(TIMEOUT, mode.wait_for(|mode| *mode == Mode::Server)).await;
     assert!(
@@ -142,7 +142,7 @@ async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
     let began = tokio::time::Instant::now();
     newcomer.joined().await.unwrap();
     assert!(began.elapsed() >= Duration::from_secs(2), "it did not wait");
-    assert_eq!(*newcomer.mode().borrow(), Mode::Client);
+    assert_eq!(*newcomer.diagnostics().mode().borrow(), Mode::Client);
     assert_eq!(
         transport.reachability().network_report().borrow().reachable,
         []

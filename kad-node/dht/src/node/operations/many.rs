@@ -1,0 +1,172 @@
+//! The bulk operations, and their options.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use kad_core::{Key, Keypair};
+
+use super::dispatch::{Items, WriteMany};
+use super::kind::{Announcement, HasLease, HasOwner, HasTtl};
+use super::lazy::Lazy;
+use super::to_bytes;
+use crate::node::{BatchReport, KeyOutcome, WriteOptions};
+use crate::{Node, NodeError, Stored, Value};
+
+type Batch<'a> = BoxFuture<'a, Result<BatchReport, NodeError>>;
+
+type OnOutcome<'a, T> = Box<dyn FnMut(KeyOutcome<T>) + Send + 'a>;
+
+/// The write of many records of the [kind](super::kind) `K`, with far fewer requests than single
+/// writes take. It can be spawned unless its input or its callback borrows data.
+///
+/// The failure of one record does not stop the write: check [`BatchReport::failed`], or use
+/// [`on_outcome`](Self::on_outcome). At most 16,384 records or 32 MiB are taken from the input at a
+/// time, and all their holders are awaited.
+///
+/// # Errors
+/// [`NodeError::TtlTooShort`], before anything is stored. [`NodeError::Stopped`]; records without
+/// an outcome may have been stored.
+///
+/// # Panics
+/// Setting an option after the first poll panics.
+///
+/// # Cancel safety
+/// Dropping the future cancels the requests in flight. Records without an outcome may be stored by
+/// some nodes, and leased.
+#[must_use = "a write does nothing until it is awaited or spawned"]
+pub struct PutMany<'a, K> {
+    write: Lazy<'a, Arguments<'a>, Batch<'a>>,
+    kind: PhantomData<fn() -> K>,
+}
+
+struct Arguments<'a> {
+    what: WriteMany<'a>,
+    options: WriteOptions,
+    done: OnOutcome<'a, Stored>,
+}
+
+impl<'a, K> PutMany<'a, K> {
+    pub(super) fn new(node: &Node, what: WriteMany<'a>) -> Self {
+        let node = node.clone();
+        let arguments = Arguments {
+            what,
+            options: WriteOptions::default(),
+            done: Box::new(drop),
+        };
+        let start = |mut write: Arguments<'a>| {
+            let done = move |outcome| (write.done)(outcome);
+            async move { node.write_many(write.what, write.options, done).await }.boxed()
+        };
+        Self {
+            write: Lazy::new(arguments, start),
+            kind: PhantomData,
+        }
+    }
+
+    /// Calls `done` with the outcome of each record, in no particular order. It must not block.
+    /// [`Stored::stats`] covers the whole query that has stored the record.
+    pub fn on_outcome(mut self, done: impl FnMut(KeyOutcome<Stored>) + Send + 'a) -> Self {
+        self.write.arguments().done = Box::new(done);
+        self
+    }
+
+    /// Sets the [quorum](super::Put::quorum) of each record.
+    pub fn quorum(mut self, quorum: impl Into<Option<usize>>) -> Self {
+        self.write.arguments().options.quorum = quorum.into();
+        self
+    }
+
+    /// Sets the [TTL](super::Put::ttl) of each record.
+    pub fn ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self
+    where
+        K: HasTtl,
+    {
+        self.write.arguments().options.ttl = ttl.into();
+        self
+    }
+
+    /// Takes a [lease](super::Put::republish) on each record.
+    pub fn republish(mut self) -> Self
+    where
+        K: HasLease,
+    {
+        self.write.arguments().options.republish = true;
+        self
+    }
+
+    /// Sets the [owner](super::Put::owner) of each record.
+    pub fn owner(mut self, keypair: &Keypair) -> Self
+    where
+        K: HasOwner,
+    {
+        if let WriteMany::Provider { provider, .. } = &mut self.write.arguments().what {
+            **provider = keypair.clone();
+        }
+        self
+    }
+}
+
+impl PutMany<'_, Announcement> {
+    /// Sets the [payload](super::Put::payload) of each announcement.
+    pub fn payload(mut self, bytes: impl AsRef<[u8]>) -> Self {
+        if let WriteMany::Provider { payload, .. } = &mut self.write.arguments().what {
+            *payload = Some(to_bytes(bytes));
+        }
+        self
+    }
+}
+
+impl<K> Future for PutMany<'_, K> {
+    type Output = Result<BatchReport, NodeError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.write.running().poll_unpin(context)
+    }
+}
+
+impl<K> fmt::Debug for PutMany<'_, K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PutMany").finish_non_exhaustive()
+    }
+}
+
+/// The read of many keys, 16 at a time. It can be spawned unless its input or its callback borrows
+/// data.
+///
+/// # Errors
+/// [`NodeError::Stopped`]. The callback gets the errors of single keys.
+///
+/// # Cancel safety
+/// Dropping the future cancels the requests in flight.
+#[must_use = "a read does nothing until it is awaited or spawned"]
+pub struct GetMany<'a>(Batch<'a>);
+
+impl<'a> GetMany<'a> {
+    pub(super) fn new(
+        node: &Node,
+        keys: Items<'a, Key>,
+        done: impl FnMut(KeyOutcome<Option<Value>>) + Send + 'a,
+    ) -> Self {
+        let node = node.clone();
+        Self(async move { node.read_many(keys, done).await }.boxed())
+    }
+}
+
+impl Future for GetMany<'_> {
+    type Output = Result<BatchReport, NodeError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll_unpin(context)
+    }
+}
+
+impl fmt::Debug for GetMany<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GetMany").finish_non_exhaustive()
+    }
+}

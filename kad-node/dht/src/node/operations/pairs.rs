@@ -1,0 +1,83 @@
+//! The operations on key-value pairs.
+
+use kad_core::Kind;
+use kad_core::record::Slot;
+
+use super::dispatch::Write;
+use super::kind::{Deletion, KeyValue};
+use super::{Get, Put, Watch, to_bytes};
+use crate::{Change, Node, NodeError, Pair};
+
+impl Node {
+    /// Stores a value of at most 64 KiB under a key of 1 to 1,024 bytes, in place of any earlier
+    /// value.
+    ///
+    /// ```
+    /// # use kad_dht::Node;
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
+    /// node.put("city", "Paris").await?;
+    ///
+    /// let pair = node.get("city").await?.ok_or("not found")?;
+    /// assert_eq!(pair.value, "Paris");
+    /// assert_eq!(pair.writer, node.id());
+    ///
+    /// node.delete("city").await?;
+    /// assert!(node.get("city").await?.is_none());
+    /// # node.shutdown().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// **Any peer may write or delete any key, and the last write wins.** A reader learns which
+    /// node has written the value. Where that is not enough, use [signed records](Self::signed),
+    /// which only their owner can change, a [`Validator`](crate::Validator) with a list of writers,
+    /// or a [`RecordType`](crate::RecordType).
+    ///
+    /// Without a [`ttl`](Put::ttl), this node republishes the value until it sees a newer version,
+    /// and the value outlasts the node by at most the maximum TTL. A writer that was off for longer
+    /// than that TTL may not see a newer version any more, and then revives its value.
+    ///
+    /// # Versions
+    /// The version of a write is the writer's clock in microseconds, or one more than the newest
+    /// version if that is greater. Holders refuse a version that is more than ten minutes ahead of
+    /// their clock. So once a hostile writer stops, the next write wins.
+    ///
+    /// If a concurrent write has won, this write succeeds as the earlier of the two, with
+    /// [`Stored::is_superseded`](crate::Stored::is_superseded). Holders keep each version for the
+    /// maximum TTL of the network, also after its own TTL, so that no earlier value returns.
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put<KeyValue> {
+        let key = to_bytes(key);
+        let value = Some(to_bytes(value));
+        Put::new(self, Write::Pair { key, value })
+    }
+
+    /// Reads the newest value of a key; `None` if there is none, or if it was deleted or has
+    /// expired. Reads through one node [never go back](super::SignedRecords::get).
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Get<KeyValue, Option<Pair>> {
+        let key = to_bytes(key);
+        Get::new(self, async move |node, options| {
+            node.kv().read(&key, options.quorum).await
+        })
+    }
+
+    /// Deletes the value of a key, whichever node has written it.
+    /// [`Stored::previous`](crate::Stored::previous) says whether there was a value.
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Put<Deletion<KeyValue>> {
+        let key = to_bytes(key);
+        Put::new(self, Write::Pair { key, value: None })
+    }
+
+    /// Reports the current value of a key, and then each new value, deletion and expiry.
+    ///
+    /// # Errors
+    /// [`NodeError::Record`] for an invalid key, or if this node has
+    /// [no key-value store](crate::Builder::key_value).
+    pub fn watch(&self, key: impl AsRef<[u8]>) -> Result<Watch<Change<Pair>>, NodeError> {
+        let key = self.checked_key(Kind::KeyValue, key.as_ref())?;
+        let slot = Slot::new(key, Kind::KeyValue);
+        Ok(Watch::new(self, move |node, options| {
+            node.watch_slot(slot, options.after, Pair::new)
+        }))
+    }
+}

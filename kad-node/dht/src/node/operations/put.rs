@@ -1,0 +1,190 @@
+//! The write of one record, and its options.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use kad_core::{Keypair, Record};
+
+use super::dispatch::Write;
+use super::kind::{Announcement, HasLease, HasOwner, HasTtl, HasVersion, Prebuilt};
+use super::lazy::Lazy;
+use super::to_bytes;
+use crate::node::WriteOptions;
+use crate::{Node, NodeError, Stored};
+
+/// The write or the deletion of one record of the [kind](super::kind) `K`. Set its options, and
+/// then await or spawn it.
+///
+/// # Errors
+/// [`NodeError::Unconfirmed`] if the write has failed after the record was sent: it has too few
+/// replicas, or has met a concurrent version. Its value may still spread. An immutable value has
+/// no versions, and fails with the plain reason, such as [`NodeError::TooFewReplicas`].
+///
+/// After any other error nothing was written: [`NodeError::Record`] for a key, a value or a TTL
+/// that is too long; [`NodeError::Denied`] or [`NodeError::Undecided`] from the deny list or the
+/// validator of this node; [`NodeError::Conflict`], [`NodeError::RateLimited`] or
+/// [`NodeError::Query`].
+///
+/// # Panics
+/// Setting an option after the first poll panics.
+///
+/// # Cancel safety
+/// Dropping the future cancels the requests in flight. Some nodes may have stored the record.
+#[must_use = "a write does nothing until it is awaited or spawned"]
+pub struct Put<K> {
+    write: Lazy<'static, Arguments, BoxFuture<'static, Result<Stored, NodeError>>>,
+    kind: PhantomData<fn() -> K>,
+}
+
+struct Arguments {
+    what: Write,
+    options: WriteOptions,
+}
+
+impl Node {
+    /// Stores a complete record of any kind, for example a record that another program has signed.
+    /// The record has its own expiry.
+    pub fn put_record(&self, record: Record) -> Put<Prebuilt> {
+        Put::new(self, Write::Record(record))
+    }
+}
+
+impl<K> Put<K> {
+    pub(super) fn new(node: &Node, what: Write) -> Self {
+        let node = node.clone();
+        let options = WriteOptions::default();
+        let start =
+            |Arguments { what, options }| async move { node.write(what, options).await }.boxed();
+        Self {
+            write: Lazy::new(Arguments { what, options }, start),
+            kind: PhantomData,
+        }
+    }
+
+    /// Sets the number of nodes that must acknowledge the write. Default: a majority of the
+    /// [replica set](crate::ReplicaCount::replication_factor).
+    pub fn quorum(mut self, quorum: impl Into<Option<usize>>) -> Self {
+        self.options().quorum = quorum.into();
+        self
+    }
+
+    /// Waits for the answers of the whole replica set. By default, the write returns once enough
+    /// nodes have acknowledged it, and finishes in the background.
+    pub fn wait_for_all(mut self) -> Self {
+        self.options().wait_for_all = true;
+        self
+    }
+
+    /// Sets the time after which the record expires: at most the maximum TTL of the network, 7 days
+    /// by default. Without a TTL, a key-value pair is [republished](Self::republish) with the
+    /// maximum TTL, and any other record lasts for [24 hours](crate::DEFAULT_TTL).
+    ///
+    /// A signed record expires no earlier than the version that it replaces, or holders that have
+    /// missed the write would bring the old version back. A deletion ends both immediately.
+    pub fn ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self
+    where
+        K: HasTtl,
+    {
+        self.options().ttl = ttl.into();
+        self
+    }
+
+    /// Takes a *lease* on the record: this node keeps a replica, and stores the record again before
+    /// it expires, until the lease [is ended](crate::local_store::LocalStore::end_lease). A write
+    /// that fails adds no lease, and ends none.
+    ///
+    /// Each republication has the same TTL, for an immutable value at least 24 hours. So the record
+    /// outlasts this node by half of its TTL or more. With a TTL below 10 s, the write fails with
+    /// [`NodeError::TtlTooShort`].
+    ///
+    /// The node can republish immutable values, records of its own key and of its
+    /// [signers](crate::Builder::signer), and typed records whose type returns
+    /// [fresh values](crate::RecordType::republish). Any other write fails with
+    /// [`NodeError::NotRepublishable`]. If the local store does not take the replica, the
+    /// [reason](NodeError::reason) is [`NodeError::StoreFull`] or [`NodeError::NotLeased`].
+    pub fn republish(mut self) -> Self
+    where
+        K: HasLease,
+    {
+        self.options().republish = true;
+        self
+    }
+
+    /// Sets the key pair that owns and signs the record. Default: the key pair of this node.
+    pub fn owner(mut self, keypair: &Keypair) -> Self
+    where
+        K: HasOwner,
+    {
+        match self.what() {
+            Write::Signed { owner, .. } => owner.clone_from(keypair),
+            Write::Provider { provider, .. } => provider.clone_from(keypair),
+            _ => {}
+        }
+        self
+    }
+
+    /// Sets the version to write. Default: the clock in microseconds since 1970, or one more than
+    /// the newest version if that is greater.
+    pub fn version(mut self, number: impl Into<Option<u64>>) -> Self
+    where
+        K: HasVersion,
+    {
+        if let Write::Signed { version, .. } = self.what() {
+            *version = number.into();
+        }
+        self
+    }
+
+    /// Writes only if this is the newest version; 0 if there is none, or if it has expired. A
+    /// deletion is a version too.
+    ///
+    /// The write succeeds if three quarters of the closest nodes that answered have stored it, and
+    /// none of them reports a concurrent version afterwards. This detects a concurrent writer, but
+    /// elects no winner: after a [`NodeError::Conflict`], read again.
+    pub fn expected(mut self, version: impl Into<Option<u64>>) -> Self
+    where
+        K: HasVersion,
+    {
+        if let Write::Signed { expected, .. } = self.what() {
+            *expected = version.into();
+        }
+        self
+    }
+
+    pub(crate) fn options(&mut self) -> &mut WriteOptions {
+        &mut self.write.arguments().options
+    }
+
+    fn what(&mut self) -> &mut Write {
+        &mut self.write.arguments().what
+    }
+}
+
+impl Put<Announcement> {
+    /// Adds at most 1 KiB of the application's data to the announcement. Default: empty.
+    pub fn payload(mut self, bytes: impl AsRef<[u8]>) -> Self {
+        if let Write::Provider { payload, .. } = self.what() {
+            *payload = Some(to_bytes(bytes));
+        }
+        self
+    }
+}
+
+impl<K> Future for Put<K> {
+    type Output = Result<Stored, NodeError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.write.running().poll_unpin(context)
+    }
+}
+
+impl<K> fmt::Debug for Put<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Put").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,92 @@
+//! The operations on signed records.
+
+use std::convert::identity;
+
+use bytes::Bytes;
+use kad_core::record::{Slot, signed_key};
+use kad_core::{Key, Kind, NodeId};
+
+use super::dispatch::Write;
+use super::kind::{Deletion, Signed};
+use super::{Get, Put, Watch, to_bytes};
+use crate::{Change, Node, SignedValue};
+
+/// The signed records of a network, as returned by [`Node::signed`].
+///
+/// A record is named by its owner and a salt, as in BEP 44. Only the owner's key pair can sign a
+/// version, and the newest version wins. [`Node::put_record`] stores a version that another program
+/// has signed.
+#[derive(Debug, Clone, Copy)]
+pub struct SignedRecords<'a> {
+    node: &'a Node,
+}
+
+impl Node {
+    /// Reads, writes and watches signed records, which only their owner can change.
+    #[must_use]
+    pub const fn signed(&self) -> SignedRecords<'_> {
+        SignedRecords { node: self }
+    }
+}
+
+impl SignedRecords<'_> {
+    /// Writes a version of the record under `salt`, as this node or as another
+    /// [`owner`](Put::owner). The writes of one record through one node run one at a time.
+    pub fn put(self, salt: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put<Signed> {
+        self.write(to_bytes(salt), Some(to_bytes(value)))
+    }
+
+    /// Reads the newest version of the record of `owner` under `salt`; `None` if there is none, or
+    /// if it was deleted.
+    ///
+    /// Reads through one node never go back: if the quorum has an older version than this node has
+    /// seen, the newer version is returned, and stored again at most once a minute. This holds for
+    /// the 1,024 records (4 MiB) read or written last, until the node stops.
+    pub fn get(self, owner: NodeId, salt: impl AsRef<[u8]>) -> Get<Signed, Option<SignedValue>> {
+        let key = signed_key(owner, salt.as_ref());
+        Get::new(self.node, async move |node, options| {
+            node.check_publisher(owner)?;
+            let newest = node.read_signed(key, options.quorum).await?;
+            Ok(newest.version(node.now()))
+        })
+    }
+
+    /// Deletes the record under `salt`, with a signed tombstone that outlives every older version.
+    pub fn delete(self, salt: impl AsRef<[u8]>) -> Put<Deletion<Signed>> {
+        self.write(to_bytes(salt), None)
+    }
+
+    /// Reports the current version of the record of `owner` under `salt`, and then each newer
+    /// version, deletion and expiry. A republication is not a change.
+    pub fn watch(self, owner: NodeId, salt: impl AsRef<[u8]>) -> Watch<Change<SignedValue>> {
+        self.watch_by_key(signed_key(owner, salt.as_ref()))
+    }
+
+    /// Like [`get`](Self::get), by the [key](signed_key) of the record. It returns the latest
+    /// change, and so also the version of a deletion.
+    pub fn get_by_key(self, key: Key) -> Get<Signed, Option<Change<SignedValue>>> {
+        Get::new(self.node, async move |node, options| {
+            let newest = node.read_signed(key, options.quorum).await?;
+            Ok(Change::of(&newest, node.now()))
+        })
+    }
+
+    /// Like [`watch`](Self::watch), by the [key](signed_key) of the record.
+    pub fn watch_by_key(self, key: Key) -> Watch<Change<SignedValue>> {
+        let slot = Slot::new(key, Kind::Signed);
+        Watch::new(self.node, move |node, options| {
+            node.watch_slot(slot, options.after, identity)
+        })
+    }
+
+    fn write<K>(self, salt: Bytes, value: Option<Bytes>) -> Put<K> {
+        let what = Write::Signed {
+            owner: self.node.keypair().clone(),
+            salt,
+            value,
+            version: None,
+            expected: None,
+        };
+        Put::new(self.node, what)
+    }
+}

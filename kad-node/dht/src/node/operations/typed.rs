@@ -1,0 +1,135 @@
+//! The operations on records of the application's own types.
+
+use kad_core::record::Slot;
+use kad_core::{Kind, Listing, RecordType, RecordTypeId, Subkey};
+
+use super::dispatch::{Items, Write, WriteMany};
+use super::kind::Typed;
+use super::{Get, Put, PutMany, Watch, to_bytes};
+use crate::{Entry, Node, NodeError};
+
+/// The records of one [`RecordType`], as returned by [`Node::records`].
+///
+/// ```
+/// # use kad_dht as kad_node;
+/// use std::time::Duration;
+///
+/// use kad_node::{Checked, Node, RecordType, RecordTypeId, Subkey, UnixTime};
+///
+/// /// The tags of a document. Any node may add a tag, which lasts for a day.
+/// struct Tags;
+///
+/// impl RecordType for Tags {
+///     const ID: RecordTypeId = RecordTypeId::new(16);
+///
+///     fn check(&self, _document: &[u8], tag: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
+///         Ok(Checked::until(now + Duration::from_secs(86_400)).subkey(Subkey::of(tag)))
+///     }
+/// }
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = Node::builder().listen("127.0.0.1:0".parse()?).record_type(Tags).spawn().await?;
+/// let tags = node.records::<Tags>();
+/// tags.put("report.pdf", "draft").await?;
+/// tags.put("report.pdf", "urgent").await?;
+///
+/// let found = tags.get("report.pdf").await?;
+/// assert!(found.is_complete);
+/// assert_eq!(found.len(), 2);
+/// # node.shutdown().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone, Copy)]
+pub struct Records<'a> {
+    node: &'a Node,
+    id: RecordTypeId,
+}
+
+impl Node {
+    /// Reads, writes and watches the records of a type that was added with
+    /// [`Builder::record_type`](crate::Builder::record_type). For another type, each operation
+    /// fails with [`RecordError::UnknownKind`](crate::RecordError::UnknownKind).
+    #[must_use]
+    pub const fn records<T: RecordType>(&self) -> Records<'_> {
+        Records {
+            node: self,
+            id: T::ID,
+        }
+    }
+}
+
+impl Records<'_> {
+    /// Stores a record with a key of 1 to 1,024 bytes, and a value of at most 128 KiB.
+    ///
+    /// The [check](RecordType::check) of the type sets the expiry. If the check fails or panics,
+    /// the write fails with [`RecordError::Invalid`](crate::RecordError::Invalid). With
+    /// [`republish`](Put::republish), this node keeps the record alive with the values that
+    /// [`RecordType::republish`] returns.
+    pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put<Typed> {
+        let what = Write::Typed {
+            id: self.id,
+            key: to_bytes(key),
+            value: to_bytes(value),
+        };
+        Put::new(self.node, what)
+    }
+
+    /// Reads the newest entry of each subkey of a key, in the order of the subkeys.
+    ///
+    /// A holder keeps [256 subkeys](crate::Builder::max_subkeys) of a key, and a read collects
+    /// about 1,000 subkeys or 16 MiB. The list says whether it [is complete](Listing::is_complete).
+    pub fn get(self, key: impl AsRef<[u8]>) -> Get<Typed, Listing<Entry>> {
+        let kind = self.kind();
+        let key = self.node.checked_key(kind, key.as_ref());
+        Get::new(self.node, async move |node, options| {
+            node.read_entries(key?, kind, options.quorum).await
+        })
+    }
+
+    /// Reports the current entries of a key, and another list as soon as an entry appears, changes
+    /// its value or expires.
+    ///
+    /// # Errors
+    /// [`NodeError::Record`] for an invalid key, or a type that this node lacks.
+    pub fn watch(self, key: impl AsRef<[u8]>) -> Result<Watch<Listing<Entry>>, NodeError> {
+        let kind = self.kind();
+        let key = self.node.checked_key(kind, key.as_ref())?;
+        Ok(Watch::new(self.node, move |node, _| {
+            node.watch_entries(key, kind)
+        }))
+    }
+
+    /// Stores many pairs of a key and a value, as [`put`](Self::put) does for one.
+    pub fn put_many<'a, K: AsRef<[u8]>, V: AsRef<[u8]>>(
+        self,
+        records: impl IntoIterator<Item = (K, V), IntoIter: Send + 'a>,
+    ) -> PutMany<'a, Typed> {
+        let copy = |(key, value)| (to_bytes(key), to_bytes(value));
+        let what = WriteMany::Typed {
+            id: self.id,
+            records: Items::new(records.into_iter().map(copy)),
+        };
+        PutMany::new(self.node, what)
+    }
+
+    /// Ends this node's lease of one record, which stays until it expires. Returns whether it was
+    /// leased.
+    ///
+    /// # Errors
+    /// [`NodeError::Record`] for an invalid key, or [`NodeError::Store`].
+    pub async fn stop_republishing(
+        self,
+        key: impl AsRef<[u8]>,
+        subkey: Subkey,
+    ) -> Result<bool, NodeError> {
+        let kind = self.kind();
+        let key = self.node.checked_key(kind, key.as_ref())?;
+        let slot = Slot { key, kind, subkey };
+        self.node.local_store().end_lease(slot).await
+    }
+
+    const fn kind(self) -> Kind {
+        Kind::Application(self.id)
+    }
+}

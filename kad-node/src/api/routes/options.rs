@@ -1,0 +1,84 @@
+//! The options of operations, from the parameters of a request.
+
+use std::time::Duration;
+
+use crate::api::types::{Problem, WriteQuery};
+use crate::api::{Api, extract};
+use crate::operations::kind::{HasLease, HasTtl};
+use crate::{DEFAULT_TTL, Put};
+
+/// The largest k of any network.
+const MAX_QUORUM: usize = 32;
+
+/// Checks the parameter `quorum`.
+pub(super) fn quorum(given: Option<u8>) -> Result<Option<usize>, Problem> {
+    extract::count("quorum", given, MAX_QUORUM)
+}
+
+/// The checked parameters of a write, with their defaults.
+#[derive(Clone, Copy)]
+pub(super) struct WriteParameters {
+    pub(super) ttl: Duration,
+    pub(super) republish: bool,
+    pub(super) quorum: Option<usize>,
+    wait_for_all: bool,
+}
+
+impl WriteParameters {
+    /// Sets all options of a put.
+    pub(super) fn apply<K: HasTtl + HasLease>(self, put: Put<K>) -> Put<K> {
+        let put = self.apply_quorum(put).ttl(self.ttl);
+        if self.republish { put.republish() } else { put }
+    }
+
+    /// Sets the options that every write has, also a deletion.
+    pub(super) fn apply_quorum<K>(self, put: Put<K>) -> Put<K> {
+        let put = put.quorum(self.quorum);
+        if self.wait_for_all {
+            put.wait_for_all()
+        } else {
+            put
+        }
+    }
+}
+
+impl Api {
+    /// Prepares the write of a record, and returns its [options](Self::put_options).
+    pub(super) async fn write_options(
+        &self,
+        query: &WriteQuery,
+        republished_ttl: Duration,
+    ) -> Result<WriteParameters, Problem> {
+        let options = self.put_options(query, republished_ttl)?;
+        self.prepare_write().await?;
+        Ok(options)
+    }
+
+    /// The options of a write, which is republished unless it has a TTL. `republished_ttl` is the
+    /// default TTL of a republished write.
+    pub(super) fn put_options(
+        &self,
+        query: &WriteQuery,
+        republished_ttl: Duration,
+    ) -> Result<WriteParameters, Problem> {
+        let quorum = quorum(query.quorum)?;
+        if query.republish == Some(true) {
+            self.check_lasting()?;
+        }
+
+        let republishes_by_default = query.ttl.is_none() && !self.shared.options.is_temporary;
+        let republish = query.republish.unwrap_or(republishes_by_default);
+        let max_ttl = self.node.rules().max_ttl;
+        let ttl = match query.ttl {
+            Some(ttl) => ttl.0,
+            None if republish => republished_ttl.min(max_ttl),
+            None => DEFAULT_TTL.min(max_ttl),
+        };
+        Ok(WriteParameters {
+            ttl,
+            republish,
+            quorum,
+            wait_for_all: true,
+        })
+    }
+}
