@@ -2,6 +2,9 @@
 //! `block:row:column`, and light clients read single cells. A third of the nodes run without the
 //! type. They route the lookups, and hold no cells.
 //!
+//! Only a reader with the block's header can verify a cell, so holders accept junk too. Each value
+//! therefore has its own subkey. With one value for each key, junk could replace the valid cell.
+//!
 //! `cargo run --release -p kad-node --example cells`
 
 #![allow(clippy::print_stdout)] // Examples print their results.
@@ -11,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_node::net::WireAddress;
-use kad_node::{Checked, Node, NodeError, RecordType, RecordTypeId, UnixTime};
+use kad_node::{Checked, Node, NodeError, RecordType, RecordTypeId, Subkey, UnixTime};
 
 /// The rows and the columns of a block, which has 10,000 cells.
 const SIDE: u32 = 100;
@@ -21,9 +24,26 @@ const TTL: Duration = Duration::from_secs(24 * 3600);
 /// A cell has 32 bytes of data, and a proof of 32 bytes.
 pub(crate) struct Cell;
 
-/// Stands for the proof that a cell belongs to its block, such as a KZG opening.
-fn proof(key: &[u8], data: &[u8]) -> [u8; 32] {
-    blake3::hash(&[key, data].concat()).into()
+/// The header of a block, which writers and readers get from the chain. Holders do not have it.
+struct Header {
+    commitment: [u8; 32],
+}
+
+impl Header {
+    fn of(block: u32) -> Self {
+        let commitment = blake3::hash(&block.to_be_bytes()).into();
+        Self { commitment }
+    }
+
+    /// Stands for the proof that a cell belongs to this block, such as a KZG opening.
+    fn proof(&self, key: &str, data: &[u8]) -> [u8; 32] {
+        blake3::keyed_hash(&self.commitment, &[key.as_bytes(), data].concat()).into()
+    }
+
+    fn verifies(&self, key: &str, cell: &[u8]) -> bool {
+        cell.split_at_checked(32)
+            .is_some_and(|(data, proof)| proof == self.proof(key, data))
+    }
 }
 
 impl RecordType for Cell {
@@ -37,19 +57,25 @@ impl RecordType for Cell {
         if !matches!(Vec::from_iter(numbers)[..], [Ok(_), Ok(..SIDE), Ok(..SIDE)]) {
             return Err("the key must be block:row:column");
         }
-        match value.split_at_checked(32) {
-            Some((data, given)) if given == proof(key, data) => Ok(Checked::until(now + TTL)),
-            _ => Err("the proof is wrong"),
+        if value.len() != 64 {
+            return Err("a cell must have 64 bytes");
         }
+
+        Ok(Checked::until(now + TTL).subkey(Subkey::of(value)))
     }
+}
+
+/// The keys of the cells of a block.
+fn keys(block: u32) -> impl Iterator<Item = String> {
+    (0..SIDE * SIDE).map(move |index| format!("{block}:{}:{}", index / SIDE, index % SIDE))
 }
 
 /// The keys and values of the cells of a block.
 pub(crate) fn cells(block: u32) -> impl Iterator<Item = (String, Vec<u8>)> {
-    (0..SIDE * SIDE).map(move |index| {
-        let key = format!("{block}:{}:{}", index / SIDE, index % SIDE);
+    let header = Header::of(block);
+    keys(block).map(move |key| {
         let data = *blake3::hash(key.as_bytes()).as_bytes();
-        let value = [data, proof(key.as_bytes(), &data)].concat();
+        let value = [data, header.proof(&key, &data)].concat();
         (key, value)
     })
 }
@@ -60,11 +86,14 @@ pub(crate) async fn publish(node: &Node, block: u32) -> Result<u64, NodeError> {
     Ok(report.failed)
 }
 
-/// Reads each cell of a block, and returns how many of them were found.
+/// Reads each cell of a block, and returns how many of them were found with a valid proof.
 pub(crate) async fn sample(node: &Node, block: u32) -> Result<usize, NodeError> {
-    let reads = stream::iter(cells(block)).map(async |(key, value)| {
-        let found = node.records::<Cell>().get(key).await?;
-        Ok(found.iter().any(|entry| entry.value == value))
+    let header = &Header::of(block);
+    let reads = stream::iter(keys(block)).map(async |key| {
+        let found = node.records::<Cell>().get(&key).await?;
+        Ok(found
+            .iter()
+            .any(|entry| header.verifies(&key, &entry.value)))
     });
     let count = async |count, is_found| Ok(count + usize::from(is_found));
     reads.buffer_unordered(32).try_fold(0, count).await
@@ -84,6 +113,9 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         node.joined().await?;
         nodes.push(node);
     }
+
+    // Junk from another node is stored beside the valid cell, and the reader skips it.
+    nodes[2].records::<Cell>().put("7:0:0", [0xff; 64]).await?;
 
     let began = Instant::now();
     let failed = publish(&nodes[1], 7).await?;

@@ -62,12 +62,8 @@ impl Participant {
     async fn listen(&mut self) -> Result<usize, Box<dyn Error>> {
         let mut lines = 0;
         for (key, friend) in &self.friends {
-            let Some(newest) = self
-                .node
-                .signed()
-                .get(NodeId::from_public_key(key), SALT)
-                .await?
-            else {
+            let owner = NodeId::from_public_key(key);
+            let Some(newest) = self.node.signed().get(owner, SALT).await? else {
                 continue;
             };
             if self.seen.insert(*key, newest.version) == Some(newest.version) {

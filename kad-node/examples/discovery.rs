@@ -82,12 +82,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .spawn()
         .await?;
     let mut answers = Vec::new();
-    for worker in client
-        .providers()
-        .get(topic_key(TOPIC))
-        .limit(workers.len())
-        .await?
-    {
+    for worker in client.providers().get(topic_key(TOPIC)).await? {
         match timeout(DEADLINE, call(&client, &worker, protocol.clone())).await {
             Ok(Ok(answer)) => answers.push(answer),
             Ok(Err(error)) => println!("{} is skipped: {}", worker.id, ErrorChain(&*error)),

@@ -1,8 +1,9 @@
 //! The HTTP API of a node, its read-only gateway, and its metrics. Needs the feature `api`, and
 //! Unix.
 //!
-//! Each route calls public methods of [`AppNode`] and its [`Node`](crate::Node). [`types`] has the parameters and bodies,
-//! [`OPENAPI`] describes them, and `docs/reference/api.md` is the guide.
+//! Each route calls public methods of [`AppNode`] and its [`Node`](crate::Node). The module `types`
+//! has the parameters and bodies, [`OPENAPI`] describes them, and `docs/reference/api.md` is the
+//! guide.
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::AppNode) -> std::io::Result<()> {
@@ -66,7 +67,7 @@ use self::types::Leaving;
 pub use self::types::{Code, MissingReplicas, Problem, Replicas, Timestamp};
 use crate::{AppNode, ModePolicy};
 
-/// The OpenAPI 3.1 document of the API, in JSON. A test generates it from [`types`].
+/// The OpenAPI 3.1 document of the API, in JSON. A test generates it from the module `types`.
 pub const OPENAPI: &str = include_str!("../openapi.json");
 
 /// The file in the [data directory](ApiOptions::data) with the node's
@@ -219,8 +220,8 @@ impl Api {
             .layer(from_fn_with_state(hosts, access::check_host))
     }
 
-    /// Waits until a request has made the node [leave](crate::cluster::Cluster::leave). The owner of the node then
-    /// shuts it down.
+    /// Waits until a request has made the node [leave](crate::cluster::Cluster::leave). The owner
+    /// of the node then shuts it down.
     pub async fn left(&self) {
         // This value has the sender.
         let _ = self

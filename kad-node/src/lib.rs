@@ -6,8 +6,8 @@
 //! can replace them.
 //!
 //! Applications depend on this crate alone, which re-exports the types of the others that its
-//! functions use, and those crates as a whole: a [`Backend`] is written with [`kad_store`], and a
-//! [`Transport`] with [`kad_net`].
+//! functions use, and those crates as a whole: a [`Backend`](local_store::Backend) is written with
+//! [`kad_store`], and a [`Transport`](net::Transport) with [`kad_net`].
 //!
 //! Paths such as `docs/reference/security.md` name documents in the source repository of Nautilus
 //! KAD, the project of this crate.

@@ -53,12 +53,15 @@ async function get(key) {
   const response = await send(pathOf("v1/kv", key));
   const bytes = await response.arrayBuffer();
   announce("good", `read ${size(bytes.byteLength)}`);
-  return () => facts({
-    Value: shownValue(textOf(bytes), bytes.byteLength),
-    Writer: writerName(response.headers.get("Kad-Writer")),
-    Version: response.headers.get("ETag").replaceAll('"', ""),
-    Expires: `${date(response.headers.get("Kad-Expires"))}, unless it is republished`,
-  });
+  return () => [
+    response.headers.get("Kad-Confirmed") === "false" && notice("warn", "read quorum not met: a newer version may exist"),
+    facts({
+      Value: shownValue(textOf(bytes), bytes.byteLength),
+      Writer: writerName(response.headers.get("Kad-Writer")),
+      Version: response.headers.get("ETag").replaceAll('"', ""),
+      Expires: `${date(response.headers.get("Kad-Expires"))}, unless it is republished`,
+    }),
+  ];
 }
 
 /** Null unless the bytes are UTF-8. */
@@ -94,6 +97,9 @@ export async function refresh() {
       const id = `${record.version} ${record.expired}`;
       if (current.changes.some((change) => change.id === id)) return;
       current.changes = [{ ...record, id, received: new Date() }, ...current.changes].slice(0, MAX_CHANGES);
+      draw();
+    },
+    recovered() {
       current.error = null;
       draw();
     },

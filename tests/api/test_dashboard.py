@@ -73,7 +73,7 @@ def test_a_keyboard_user_moves_a_file_traces_it_and_sees_a_member_fail(
     assert other.page.context.cookies() == other.errors == []
     other.page.close()
 
-    key = laptop.command("file", "put", work / "recipes/baking/bread.txt", "--label", MARKUP, "--min-replicas=3")["key"]
+    key = laptop.command("file", "put", work / "recipes/baking/bread.txt", "--label", MARKUP, "--quorum=3")["key"]
     tab.go("Files")
     expect(tab.rows("Pins", MARKUP)).to_contain_text("3 replicas")
     tab.audit(looks)

@@ -61,10 +61,23 @@ def test_a_failed_write_of_a_pair_says_whether_its_value_may_spread(network: Net
         assert refused.problem() == problem and not json.loads(refused.body)["may_spread"]
     assert other.request("GET", path).problem() == (404, "not_found")
 
-    unconfirmed = node.request("PUT", f"{path}?min_replicas=3", b"sent")
+    unconfirmed = node.request("PUT", f"{path}?quorum=3", b"sent")
     assert json.loads(unconfirmed.body)["may_spread"]
     assert other.request("GET", path).body == b"sent"
     assert node.get("/v1/leases")["leases"] == []
+
+
+def test_writes_deletions_and_reads_of_each_kind_take_a_quorum(network: Network) -> None:
+    node, _ = network.servers(2)
+    for path in "/v1/kv/a", "/v1/records/a", "/v1/providers/a":
+        assert node.request("PUT", f"{path}?quorum=1&wait_for_all=true", b"value").json()["replicas"] == 2
+        read = node.request("GET", f"{path}?quorum=2")
+        assert read.json()["confirmed"] if "providers" in path else read.headers["Kad-Confirmed"] == "true"
+
+        for method in "GET", "PUT", "DELETE":
+            assert node.request(method, f"{path}?quorum=0").problem() == (400, "invalid_request")
+        assert json.loads(node.request("DELETE", f"{path}?quorum=3").body)["may_spread"]
+        assert node.request("DELETE", f"{path}?wait_for_all=true").json()["replicas"] == 2
 
 
 def test_a_lease_has_the_exact_bytes_of_its_name(network: Network) -> None:

@@ -517,7 +517,7 @@ class TestBothWays(AgainstDaemons):
         owner = bytes.fromhex((await self.daemons.command("admin", "key", "new", "--out", key_file))["public_key"])
         arguments = ("blog", "--sign-with", key_file)
         for value in (b"old", b"new"):
-            answer = await self.daemons.ask("record", "put", *arguments, "-", stdin=value)
+            answer = await self.daemons.ask("record", "put", "--wait-for-all", *arguments, "-", stdin=value)
             assert self.now <= answer["version"] / 10**6 <= time.time()
         found = await self.client.get_mutable(owner, b"blog")
         assert (found.version, found.value, found.tombstone) == (answer["version"], b"new", False)
@@ -531,7 +531,7 @@ class TestBothWays(AgainstDaemons):
         assert acknowledged(await self.client.put(pair)) == NODES
         answer = await self.daemons.ask("get", key)
         assert (answer["value"], answer["writer"]) == ("value", self.identity.id.hex())
-        written = await self.daemons.ask("put", key, "honest")
+        written = await self.daemons.ask("put", key, "honest", "--wait-for-all")
         found = await self.client.get_pair(pair.name)
         assert (found.value, records.node_id(found.writer).hex()) == (b"honest", written["writer"])
         await self.daemons.ask("rm", key)
@@ -559,10 +559,10 @@ class TestBothWays(AgainstDaemons):
         key = Identity().id
         key_file = str(self.daemons.directory / f"{self.identity.id.hex()}.key")
         node = bytes.fromhex((await self.daemons.command("admin", "key", "new", "--out", key_file))["id"])
-        await self.daemons.ask("provide", key.hex(), "--sign-with", key_file, "--payload", "there")
+        await self.daemons.ask("provide", "--wait-for-all", key.hex(), "--sign-with", key_file, "--payload", "there")
         found = await self.client.providers(key)
         assert {id: record.payload for id, record in found.items()} == {node: b"there"}
-        await self.daemons.ask("provide", key.hex(), "--sign-with", key_file, "--withdraw")
+        await self.daemons.ask("provide", "--wait-for-all", key.hex(), "--sign-with", key_file, "--withdraw")
         assert await self.client.providers(key) == {}
 
     async def test_a_missing_record_is_not_found(self):

@@ -64,7 +64,7 @@ async def seconds_to_put_and_get(internet: Internet, home: Home, within: float =
     """Stores and fetches a new file of 1 MB, and fails unless that works."""
     with random_file(1_000_000) as files:
         began = time.monotonic()
-        put = await internet.command(home, "file", "put", "--min-replicas=1", str(files.sent), seconds=within)
+        put = await internet.command(home, "file", "put", "--quorum=1", str(files.sent), seconds=within)
         assert put["status"] == 0, put
         got = await internet.command(home, "file", "get", put["key"], "-o", str(files.received), seconds=within)
         assert got["status"] == 0 and files.are_alike(), got

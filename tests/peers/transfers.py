@@ -38,7 +38,7 @@ def _members(testbed: Testbed, client: Machine, size: int, path: str) -> Table:
     with testbed.random_file(size) as original, testbed.members(client) as network:
         ssh.upload(client, original, upload, SERVERS)
         ssh.download(client, original, download)
-        network.get(client, network.put(client, original, put, "--min-replicas", SERVERS), original, get)
+        network.get(client, network.put(client, original, put, "--quorum", SERVERS), original, get)
         forward = _tunnels(testbed, network, ssh, client, original)
     table = Table(f"{size / MB:,g} MB on three members, {path}", "scp, ssh -L")
     for label, (ours, theirs) in {"put": (put, upload), "get": (get, download), "forward": forward}.items():

@@ -150,6 +150,7 @@ async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     version = json.loads(command("put", "city/ü", "Paris", "--json", "--data", str(a.data)))["version"]
     pair = await b.get("city/ü")
     assert (pair.value, pair.version, pair.writer) == (b"Paris", version, a.id)
+    assert (await b.get("city/ü", quorum=1)).confirmed
     changes = a.watch("city/ü".encode())
     assert await anext(changes) == pair
     assert (await b.put("city/ü", b"\xff", ttl=2)).previous == version
@@ -159,7 +160,7 @@ async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     assert (await anext(changes)).deleted
     await changes.aclose()
     with pytest.raises(kad.KadError) as unconfirmed:
-        await a.put("city/ü", "Rome", min_replicas=3)
+        await a.put("city/ü", "Rome", quorum=3)
     assert unconfirmed.value.may_spread
 
 

@@ -70,8 +70,7 @@ def records() -> None:
                 let now = kad_core::UnixTime::system();
                 let (value, expiry) = (format!("next {now:?}"), now + Duration::from_secs(86_400));
                 let record = kad_core::Record::with_content(content, value.as_bytes(), expiry, node.rules(), now);
-                let options = kad_dht::PutOptions::default().min_replicas(Some(1)).wait_for_all(true);
-                if node.store(record.clone().unwrap(), options).await.is_ok() {
+                if node.put_record(record.clone().unwrap()).quorum(1).wait_for_all().await.is_ok() {
                     eprintln!("{}", format!("next record {}", record.unwrap().key()));
                 }
             }

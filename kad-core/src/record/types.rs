@@ -73,6 +73,7 @@ pub trait RecordType: Send + Sync + 'static {
 /// What the [check](RecordType::check) of a type returns for a valid record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
+#[non_exhaustive]
 pub struct Checked {
     /// The subkey. [`Subkey::NONE`] if a key has only one record.
     pub subkey: Subkey,

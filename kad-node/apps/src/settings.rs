@@ -67,8 +67,8 @@ impl Apps {
     ///
     /// Members reach each other by id, also behind NATs. So the [`mode`](Builder::mode) is always
     /// server mode, no peer record is published, the default [`scope`](Builder::scope) is
-    /// [`Scope::Any`](kad_dht::net::Scope::Any), and the node [relays](Builder::relay) without limits
-    /// other than `QuicLimits::max_upload`.
+    /// [`Scope::Any`](kad_dht::net::Scope::Any), and the node [relays](Builder::relay) without
+    /// limits other than `QuicLimits::max_upload`.
     ///
     /// A store from before the membership keeps its files, the member owns its pins and names, and
     /// its republished records are signed again. The store of a member with another name or network

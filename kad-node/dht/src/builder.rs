@@ -230,10 +230,10 @@ impl Builder {
         self
     }
 
-    /// The replicas of each record of the class [`Chunk`](crate::local_store::ReplicaClass::Chunk), the parts
-    /// of large objects, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a network
-    /// the same number. Keys do not depend on it: after an increase, repair makes the missing
-    /// replicas, and after a decrease, the surplus replicas expire.
+    /// The replicas of each record of the class [`Chunk`](crate::local_store::ReplicaClass::Chunk),
+    /// the parts of large objects, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a
+    /// network the same number. Keys do not depend on it: after an increase, repair makes the
+    /// missing replicas, and after a decrease, the surplus replicas expire.
     #[must_use]
     pub fn replication_factor(mut self, replication_factor: usize) -> Self {
         self.replication_factor = Some(replication_factor);
@@ -359,8 +359,8 @@ impl Builder {
         self
     }
 
-    /// Whether the node has the [key-value store](Node::put), which any peer may write. Default true.
-    /// Otherwise it holds no pairs, and still routes their lookups.
+    /// Whether the node has the [key-value store](Node::put), which any peer may write. Default
+    /// true. Otherwise it holds no pairs, and still routes their lookups.
     #[must_use]
     pub fn key_value(mut self, is_enabled: bool) -> Self {
         self.types.set_key_value(is_enabled);
@@ -412,7 +412,9 @@ impl Builder {
     }
 
     /// Keys and publishers whose records this node refuses, and peers that it bans. Stored records
-    /// are removed before the node starts. Default none. [`LocalStore::set_deny_list`](crate::local_store::LocalStore::set_deny_list) replaces the list.
+    /// are removed before the node starts. Default none.
+    /// [`LocalStore::set_deny_list`](crate::local_store::LocalStore::set_deny_list) replaces the
+    /// list.
     #[must_use]
     pub fn deny_list(mut self, list: DenyList) -> Self {
         self.deny_list = Some(list);
@@ -421,7 +423,8 @@ impl Builder {
 
     /// The addresses that this node accepts from all peers. Default: [`Scope::Any`] from a peer at
     /// a private address, and [`Scope::Global`] from a peer at a public address.
-    /// [`Diagnostics::ignored_addresses`](crate::diagnostics::Diagnostics::ignored_addresses) lists what is refused.
+    /// [`Diagnostics::ignored_addresses`](crate::diagnostics::Diagnostics::ignored_addresses) lists
+    /// what is refused.
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scope = Some(scope);

@@ -45,7 +45,7 @@ use kad_net::admission::Gate;
 use kad_net::nat::reachability::Mode;
 use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
-use kad_net::{BoxFuture, Transport as _, TransportStats};
+use kad_net::{BoxFuture, TransportStats};
 use kad_store::{Reader, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
@@ -404,8 +404,8 @@ impl Node {
 
     /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work,
     /// cancels queries, flushes the store, saves the contacts, and closes the connections. It hands
-    /// no records over; a node that will not return should [`leave`](Cluster::leave) first. It waits
-    /// at most 5 s for the store.
+    /// no records over; a node that will not return should [`leave`](Cluster::leave) first. It
+    /// waits at most 5 s for the store.
     ///
     /// # Errors
     /// [`NodeError::Stopped`] if it was called before.

@@ -220,7 +220,8 @@ impl<'a> Internals<'a> {
         self.node.capacity(class, options).await
     }
 
-    /// Like [`Diagnostics::replicas`](crate::diagnostics::Diagnostics::replicas), for only the records that this node republishes.
+    /// Like [`Diagnostics::replicas`](crate::diagnostics::Diagnostics::replicas), for only the
+    /// records that this node republishes.
     ///
     /// # Errors
     /// As for [`Diagnostics::replicas`](crate::diagnostics::Diagnostics::replicas).

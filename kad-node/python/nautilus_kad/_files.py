@@ -66,7 +66,7 @@ class Files:
         ttl: Ttl | None = None,
         encrypt: bool = False,
         secret: str | None = None,
-        min_replicas: int | None = None,
+        quorum: int | None = None,
         local: bool = False,
     ) -> StoredFile:
         """Stores bytes, or an async iterable of bytes, and returns once the file has its replicas.
@@ -82,15 +82,13 @@ class Files:
             ttl: Lets the file expire, in seconds or as a text such as "24h". By default the file is pinned.
             encrypt: Encrypts with a new secret, which only the result has.
             secret: Encrypts with this earlier secret. All versions of a name need the same secret.
-            min_replicas: The nodes that must acknowledge; by default a majority of the replica set.
+            quorum: The nodes that must acknowledge; by default a majority of the replica set.
             local: Keeps a full copy on this member. Other nodes always keep one.
 
         Raises:
             TooFewReplicas, NoSpace: If the network has not taken the file.
         """
-        query = dict(
-            label=label, name=name, keep=keep, ttl=ttl, encrypt=encrypt, min_replicas=min_replicas, local=local
-        )
+        query = dict(label=label, name=name, keep=keep, ttl=ttl, encrypt=encrypt, quorum=quorum, local=local)
         return await self._upload(data, query | {"allow_empty": allow_empty}, {"Kad-Secret": secret and secret.strip()})
 
     async def put_path(
@@ -104,7 +102,7 @@ class Files:
         ttl: Ttl | None = None,
         encrypt: bool = False,
         secret: str | None = None,
-        min_replicas: int | None = None,
+        quorum: int | None = None,
         local: bool = False,
         exclude: Sequence[str] = (),
     ) -> StoredFile:
@@ -122,9 +120,7 @@ class Files:
         path, secret = Path(path).absolute(), secret and secret.strip()
         if label is None and name is None and ttl is None:
             label = os.fsencode(path.name).decode(errors="replace")
-        query: dict[str, object] = dict(
-            label=label, name=name, keep=keep, ttl=ttl, min_replicas=min_replicas, local=local
-        )
+        query: dict[str, object] = dict(label=label, name=name, keep=keep, ttl=ttl, quorum=quorum, local=local)
         query["allow_empty"] = allow_empty
         if not path.is_dir():
             headers = {"Kad-Secret": secret, "Kad-Size": path.stat().st_size or None}

@@ -12,7 +12,7 @@ import socket
 import time
 import weakref
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeAlias
 from urllib.parse import quote, urlencode
@@ -23,6 +23,7 @@ from ._endpoint import DataDirectory, Url
 from ._errors import Deleted, KadError, NotRunning, Unavailable, from_problem, invalid
 
 Body: TypeAlias = bytes | bytearray | memoryview | AsyncIterable[bytes]
+OnStatus: TypeAlias = Callable[[KadError | None], object]
 Fields: TypeAlias = Mapping[str, object] | None
 
 # The largest read or write, in bytes.
@@ -293,9 +294,9 @@ class Client:
             raise KadError("malformed", f"the answer of {route} is not JSON") from None
 
     async def events(
-        self, method: str, route: str, query: Fields = None, headers: Fields = None
+        self, method: str, route: str, query: Fields = None, headers: Fields = None, on_status: OnStatus | None = None
     ) -> AsyncGenerator[Any, None]:
-        """The data of server-sent events. The node retries after a `problem`, so such an event is only logged."""
+        """The data of server-sent events. The events `problem` and `recovered` go to the log and to `on_status`."""
         exchange, rest = await self.open(method, route, query, headers=headers), b""
         try:
             with suppress(Unavailable):
@@ -304,7 +305,14 @@ class Client:
                     for event in events:
                         fields = dict(line.partition(b": ")[::2] for line in event.split(b"\n"))
                         if fields.get(b"event") == b"problem":
-                            log.warning("%s: %s", route, from_problem(json.loads(fields[b"data"])))
+                            error = from_problem(json.loads(fields[b"data"]))
+                            log.warning("%s: %s", route, error)
+                            if on_status:
+                                on_status(error)
+                        elif fields.get(b"event") == b"recovered":
+                            log.warning("%s: the watch was interrupted, and has recovered", route)
+                            if on_status:
+                                on_status(None)
                         elif b"data" in fields:
                             yield json.loads(fields[b"data"])
         finally:

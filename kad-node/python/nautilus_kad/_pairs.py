@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from ._http import Client, segment
+from ._http import Client, OnStatus, segment
 from ._types import Record, Ttl, Written, parse, read_record
 
 
@@ -19,7 +19,8 @@ class Pairs:
         *,
         ttl: Ttl | None = None,
         republish: bool = False,
-        min_replicas: int | None = None,
+        quorum: int | None = None,
+        wait_for_all: bool = False,
     ) -> Written:
         """Stores up to 64 KiB under a key. Any node may write any key, and the last write wins.
 
@@ -27,27 +28,35 @@ class Pairs:
             ttl: Lets the value expire, in seconds or as a text such as "24h". By default the node republishes it until
                 a node overwrites or deletes it.
             republish: Republishes it despite `ttl`, which then is the time for which it outlasts the node.
-            min_replicas: The nodes that must acknowledge; by default a majority of the replica set.
+            quorum: The nodes that must acknowledge; by default a majority of the replica set.
+            wait_for_all: Waits for the whole replica set. By default the write finishes in the background.
 
         Raises:
             Unavailable: If too few nodes have answered, or 1 write/s per key is exceeded; see `may_spread`.
         """
         body = value.encode() if isinstance(value, str) else value
-        query = dict(ttl=ttl, republish=republish, min_replicas=min_replicas)
+        query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
         return parse(Written, await self._client.json("PUT", f"/v1/kv/{segment(key)}", query, body))
 
-    async def get(self, key: str | bytes) -> Record:
-        """Reads the value of a key, with its `writer`. Raises `NotFound`, also after a deletion or an expiry."""
-        async with self._client.call("GET", f"/v1/kv/{segment(key)}") as exchange:
+    async def get(self, key: str | bytes, *, quorum: int | None = None) -> Record:
+        """Reads the value of a key, with its `writer`. Raises `NotFound`, also after a deletion or an expiry.
+
+        `confirmed` says whether `quorum` nodes have answered; by default enough to overlap with a write.
+        """
+        async with self._client.call("GET", f"/v1/kv/{segment(key)}", {"quorum": quorum}) as exchange:
             return read_record(exchange.headers, exchange.version, await exchange.read())
 
-    async def delete(self, key: str | bytes) -> Written:
+    async def delete(self, key: str | bytes, *, quorum: int | None = None, wait_for_all: bool = False) -> Written:
         """Deletes the value of a key, whichever node has written it. `previous` is None if there was no value."""
-        return parse(Written, await self._client.json("DELETE", f"/v1/kv/{segment(key)}"))
+        query = dict(quorum=quorum, wait_for_all=wait_for_all)
+        return parse(Written, await self._client.json("DELETE", f"/v1/kv/{segment(key)}", query))
 
-    async def watch(self, key: str | bytes, *, after: int = 0) -> AsyncGenerator[Record, None]:
+    async def watch(
+        self, key: str | bytes, *, after: int = 0, on_status: OnStatus | None = None
+    ) -> AsyncGenerator[Record, None]:
         """Yields the current value of a key and each change, deletion and expiry, as `watch_record` does."""
         route = f"/v1/watch/kv/{segment(key)}"
-        async with aclosing(self._client.events("GET", route, headers={"Last-Event-ID": after})) as events:
+        events = self._client.events("GET", route, headers={"Last-Event-ID": after}, on_status=on_status)
+        async with aclosing(events):
             async for event in events:
                 yield parse(Record, event)

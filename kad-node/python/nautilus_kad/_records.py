@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
-from ._http import Client, segment
+from ._http import Client, OnStatus, segment
 from ._types import Providers, Record, Ttl, Written, parse, read_record
 
 
@@ -26,7 +26,8 @@ class Records:
         if_version: int | None = None,
         ttl: Ttl | None = None,
         republish: bool = False,
-        min_replicas: int | None = None,
+        quorum: int | None = None,
+        wait_for_all: bool = False,
     ) -> Written:
         """Signs and stores the next version of a record of this node, with up to 64 KiB.
 
@@ -35,33 +36,42 @@ class Records:
                 version of its deletion. The comparison is atomic among the clients of this node.
             ttl: Lets the record expire, in seconds or as a text such as "24h". By default the node republishes it.
             republish: Republishes it despite `ttl`, which then is the time for which it outlasts the node.
-            min_replicas: The nodes that must acknowledge; by default a majority of the replica set.
+            quorum: The nodes that must acknowledge; by default a majority of the replica set.
+            wait_for_all: Waits for the whole replica set. By default the write finishes in the background.
 
         Raises:
             Conflict: If the record has another version than `if_version`.
             Unavailable: If too few nodes have answered, or 1 write/s per key is exceeded; see `may_spread`.
         """
-        route, query = f"/v1/records/{segment(name)}", dict(ttl=ttl, republish=republish, min_replicas=min_replicas)
+        route = f"/v1/records/{segment(name)}"
+        query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
         return parse(Written, await self._client.json("PUT", route, query, value, _condition(if_version)))
 
-    async def get_record(self, record: str) -> Record:
+    async def get_record(self, record: str, *, quorum: int | None = None) -> Record:
         """Reads a record by its key, by `NAME@OWNER`, or by `NAME` on its own node. Raises `NotFound` or `Deleted`."""
-        async with self._client.call("GET", f"/v1/records/{segment(record)}") as exchange:
+        async with self._client.call("GET", f"/v1/records/{segment(record)}", {"quorum": quorum}) as exchange:
             return read_record(exchange.headers, exchange.version, await exchange.read())
 
-    async def delete_record(self, name: str, *, if_version: int | None = None) -> Written:
+    async def delete_record(
+        self, name: str, *, if_version: int | None = None, quorum: int | None = None, wait_for_all: bool = False
+    ) -> Written:
         """Deletes a record of this node. Raises `Conflict` if it has another version than `if_version`."""
         route = f"/v1/records/{segment(name)}"
-        return parse(Written, await self._client.json("DELETE", route, headers=_condition(if_version)))
+        query = dict(quorum=quorum, wait_for_all=wait_for_all)
+        return parse(Written, await self._client.json("DELETE", route, query, headers=_condition(if_version)))
 
-    async def watch_record(self, record: str, *, after: int = 0) -> AsyncGenerator[Record, None]:
+    async def watch_record(
+        self, record: str, *, after: int = 0, on_status: OnStatus | None = None
+    ) -> AsyncGenerator[Record, None]:
         """Yields the current version of a record or a name if it is above `after`, and then each change and expiry.
 
         The record need not exist yet. Versions that follow each other quickly may be skipped. A watch logs failures
-        of the network and continues; it raises `NotRunning` when the node stops.
+        of the network and continues; it raises `NotRunning` when the node stops. `on_status` is called with the
+        error of each failed read, and with None once the watch has recovered and has yielded any missed change.
         """
         route = f"/v1/records/{segment(record)}/watch"
-        async with aclosing(self._client.events("GET", route, headers={"Last-Event-ID": after})) as events:
+        events = self._client.events("GET", route, headers={"Last-Event-ID": after}, on_status=on_status)
+        async with aclosing(events):
             async for event in events:
                 yield parse(Record, event)
 
@@ -72,27 +82,32 @@ class Records:
         *,
         ttl: Ttl | None = None,
         republish: bool = False,
-        min_replicas: int | None = None,
+        quorum: int | None = None,
+        wait_for_all: bool = False,
     ) -> Written:
         """Announces this node under a key or any text, with up to 1 KiB. The options are those of `put_record`.
 
         By default the announcement of a text is republished until `withdraw`, and outlasts the node by up to
         10 minutes.
         """
-        query = dict(ttl=ttl, republish=republish, min_replicas=min_replicas)
+        query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
         return parse(Written, await self._client.json("PUT", f"/v1/providers/{segment(topic)}", query, value))
 
-    async def withdraw(self, topic: str) -> Written:
+    async def withdraw(self, topic: str, *, quorum: int | None = None, wait_for_all: bool = False) -> Written:
         """Withdraws the announcement of this node."""
-        return parse(Written, await self._client.json("DELETE", f"/v1/providers/{segment(topic)}"))
+        query = dict(quorum=quorum, wait_for_all=wait_for_all)
+        return parse(Written, await self._client.json("DELETE", f"/v1/providers/{segment(topic)}", query))
 
-    async def providers(self, topic: str, *, limit: int = 100) -> Providers:
+    async def providers(self, topic: str, *, limit: int = 100, quorum: int | None = None) -> Providers:
         """Lists the providers of a topic or a service; of more than `limit` (up to 1,000), a random choice."""
-        return Providers(await self._client.json("GET", f"/v1/providers/{segment(topic)}", {"limit": limit}))
+        query = dict(limit=limit, quorum=quorum)
+        return Providers(await self._client.json("GET", f"/v1/providers/{segment(topic)}", query))
 
-    async def watch_providers(self, topic: str, *, limit: int = 100) -> AsyncGenerator[Providers, None]:
+    async def watch_providers(
+        self, topic: str, *, limit: int = 100, on_status: OnStatus | None = None
+    ) -> AsyncGenerator[Providers, None]:
         """Yields the list of `providers` now and after each change. Raises `NotRunning` when the node stops."""
         route = f"/v1/providers/{segment(topic)}/watch"
-        async with aclosing(self._client.events("GET", route, {"limit": limit})) as events:
+        async with aclosing(self._client.events("GET", route, {"limit": limit}, on_status=on_status)) as events:
             async for event in events:
                 yield Providers(event)

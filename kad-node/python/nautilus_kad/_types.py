@@ -100,6 +100,8 @@ class Record:
     value: bytes
     deleted: bool
     expired: bool
+    confirmed: bool
+    """Whether a read quorum has answered. If not, a newer version may exist."""
     writer: str | None
     """The id of the node that has written the value of a pair."""
     expires: datetime | None
@@ -117,11 +119,15 @@ class Provider:
 
 
 class Providers(list[Provider]):
-    """The providers of a topic. `complete` is False if there may be more than these."""
+    """The providers of a topic.
+
+    `complete` is False if there may be more providers, and `confirmed` is False if no read quorum has answered.
+    """
 
     def __init__(self, body: dict[str, Any]) -> None:
         super().__init__(parse(Provider, provider) for provider in body["providers"])
         self.complete: bool = body["complete"]
+        self.confirmed: bool = body["confirmed"]
 
 
 @dataclass(frozen=True)
@@ -176,7 +182,16 @@ def parse_time(text: str) -> datetime:
 def read_record(headers: dict[str, str], version: int, value: bytes) -> Record:
     """Builds a record from the response to a read."""
     writer, expires = headers.get("kad-writer"), parse_time(headers["kad-expires"])
-    return Record(headers["kad-key"], version, value, deleted=False, expired=False, writer=writer, expires=expires)
+    return Record(
+        headers["kad-key"],
+        version,
+        value,
+        deleted=False,
+        expired=False,
+        confirmed=headers["kad-confirmed"] == "true",
+        writer=writer,
+        expires=expires,
+    )
 
 
 def parse(kind: type[T], body: dict[str, Any]) -> T:

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use kad_core::Key;
 use kad_core::routing::ID_BYTES;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -32,11 +31,6 @@ const MAX_LIMIT: usize = 1000;
 
 /// The query parameters.
 pub(super) struct Query<T>(pub(super) T);
-
-/// The query of a route that takes no parameters, and must not seem to accept those of a put.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NoParameters {}
 
 /// The only parameter of a path.
 pub(super) struct Path<T>(pub(super) T);

@@ -129,25 +129,27 @@ fn operations() -> Vec<Operation> {
         op("delete /v1/names/{name}/versions", "pruneName", "Unpin the old versions of a name of this node")
             .query::<PruneQuery>().json::<Pruned>(200),
         op("get /v1/kv/{pair}", "getPair", "Read the value of a key; its ETag is its version, and Kad-Writer names its writer")
-            .bytes(200).cached(),
+            .query::<ReadQuery>().bytes(200).cached(),
         op("put /v1/kv/{pair}", "putPair", "Store the body, of up to 64 KiB, under a key; any node may, and the last write wins")
             .query::<WriteQuery>().body().json::<Written>(200),
-        op("delete /v1/kv/{pair}", "deletePair", "Delete the value of a key").json::<Written>(200),
-        op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem)").resumable(),
+        op("delete /v1/kv/{pair}", "deletePair", "Delete the value of a key").query::<QuorumQuery>().json::<Written>(200),
+        op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem), recovered").resumable(),
         op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not republished")
-            .body().json::<Written>(200),
+            .query::<QuorumQuery>().body().json::<Written>(200),
         op("get /v1/records/{record}", "getRecord", "Read the value of a signed record; its ETag is its version")
-            .bytes(200).cached(),
+            .query::<ReadQuery>().bytes(200).cached(),
         op("put /v1/records/{record}", "putRecord", "Sign and store the body, of up to 64 KiB, as the next version")
             .query::<WriteQuery>().conditional().body().json::<Written>(200),
-        op("delete /v1/records/{record}", "deleteRecord", "Delete a signed record").conditional().json::<Written>(200),
-        op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem)").resumable(),
+        op("delete /v1/records/{record}", "deleteRecord", "Delete a signed record")
+            .query::<QuorumQuery>().conditional().json::<Written>(200),
+        op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem), recovered").resumable(),
         op("get /v1/providers/{topic}", "listProviders", "List providers").query::<ProvidersQuery>().json::<Providers>(200),
         op("put /v1/providers/{topic}", "provide", "Announce this node, with the body as a payload of up to 1 KiB")
             .query::<WriteQuery>().body().json::<Written>(200),
-        op("delete /v1/providers/{topic}", "stopProviding", "Withdraw the announcement").json::<Written>(200),
-        op("get /v1/providers/{topic}/watch", "watchProviders", "Events: providers (Providers), problem (Problem)")
-            .query::<ProvidersQuery>().events(),
+        op("delete /v1/providers/{topic}", "stopProviding", "Withdraw the announcement")
+            .query::<QuorumQuery>().json::<Written>(200),
+        op("get /v1/providers/{topic}/watch", "watchProviders", "Events: providers (Providers), problem (Problem), recovered")
+            .query::<WatchProvidersQuery>().events(),
         op("get /v1/leases", "listLeases", "List the pairs, records and announcements that this node republishes")
             .query::<LeasesQuery>().json::<Leases>(200),
         op("delete /v1/leases/{key}", "endLeases", "Stop republishing the records under a key, which stay until they expire")

@@ -40,6 +40,9 @@ pub(crate) const EXPIRES_HEADER: &str = "kad-expires";
 /// The response header with the id of the node that has written a key-value pair.
 pub(crate) const WRITER_HEADER: &str = "kad-writer";
 
+/// The response header that says whether a read quorum has answered: `true` or `false`.
+pub(crate) const CONFIRMED_HEADER: &str = "kad-confirmed";
+
 /// The response header with which a member says that it reaches no other member, on routes for
 /// pins, names and services.
 pub(crate) const ISOLATED_HEADER: &str = "kad-isolated";

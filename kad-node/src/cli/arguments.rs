@@ -7,6 +7,7 @@ use clap::Args;
 
 use crate::Peer;
 use crate::api::types::Code;
+use crate::api::types::{QuorumQuery, ReadQuery};
 use crate::cli::bootstrap::Bootstrap;
 use crate::cli::config::keys::Keys;
 use crate::cli::config::{self, KindSetting, Settings, given_or};
@@ -101,6 +102,39 @@ pub(crate) struct ReplicasArgs {
     /// Nodes that must acknowledge [default: a majority of the replica set]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
     pub(crate) quorum: Option<u8>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct WriteQuorumArgs {
+    #[command(flatten)]
+    replicas: ReplicasArgs,
+    /// Wait for the answers of the whole replica set
+    #[arg(long)]
+    wait_for_all: bool,
+}
+
+impl WriteQuorumArgs {
+    pub(crate) const fn query(&self) -> QuorumQuery {
+        QuorumQuery {
+            quorum: self.replicas.quorum,
+            wait_for_all: self.wait_for_all,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ReadQuorumArgs {
+    /// Answers that confirm the read [default: enough to overlap with a write]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
+    pub(crate) quorum: Option<u8>,
+}
+
+impl ReadQuorumArgs {
+    pub(crate) const fn query(&self) -> ReadQuery {
+        ReadQuery {
+            quorum: self.quorum,
+        }
+    }
 }
 
 impl NodeArgs {

@@ -126,9 +126,7 @@ impl From<Problem> for Failure {
         };
         match made {
             0 => failure,
-            _ => failure.with_hint(format!(
-                "or accept fewer replicas with --min-replicas {made}"
-            )),
+            _ => failure.with_hint(format!("or accept fewer replicas with --quorum {made}")),
         }
     }
 }

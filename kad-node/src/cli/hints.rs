@@ -17,7 +17,7 @@ const NETWORKS: &str = "for a network of members, use 'kad-node member init NAME
 /// The flags, config keys and values of version 0.5, with their new names.
 const RENAMED: [(&str, &str); 6] = [
     ("--copies", "--replication-factor"),
-    ("--min-copies", "--min-replicas"),
+    ("--min-copies", "--quorum"),
     ("--renew", "--republish"),
     ("copies", "replication_factor"),
     ("max_lifetime", "max_ttl"),

@@ -8,7 +8,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use kad_core::record::MAX_KEY;
 
 use crate::api::types::{Code, Ttl, WriteQuery, Written};
-use crate::cli::arguments::{JoinArgs, ReplicasArgs};
+use crate::cli::arguments::{JoinArgs, ReadQuorumArgs, WriteQuorumArgs};
 use crate::cli::client::segment;
 use crate::cli::format::Columns;
 use crate::cli::input::ValueArg;
@@ -35,10 +35,20 @@ Any node may write or delete any key, and the last write wins. For a value that 
     Put(PutArgs),
     /// Print the value of a key (FIND_VALUE)
     #[command(after_help = "Example:\n  kad-node get city")]
-    Get(KeyArgs),
+    Get {
+        #[command(flatten)]
+        quorum: ReadQuorumArgs,
+        #[command(flatten)]
+        pair: KeyArgs,
+    },
     /// Delete the value of a key
     #[command(after_help = "Example:\n  kad-node rm city")]
-    Rm(KeyArgs),
+    Rm {
+        #[command(flatten)]
+        quorum: WriteQuorumArgs,
+        #[command(flatten)]
+        pair: KeyArgs,
+    },
     /// Print the value of a key, and then each change, deletion and expiry
     #[command(after_help = "Example:\n  kad-node watch city")]
     Watch {
@@ -69,7 +79,7 @@ pub(crate) struct PutArgs {
     #[arg(long)]
     republish: bool,
     #[command(flatten)]
-    replicas: ReplicasArgs,
+    quorum: WriteQuorumArgs,
     #[command(flatten)]
     pair: KeyArgs,
     #[command(flatten)]
@@ -92,7 +102,7 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
                 .with_hint("store larger data with 'kad-node file put', and its key as the value"),
             _ => failure,
         }),
-        Command::Get(pair) => get(&pair).await,
+        Command::Get { quorum, pair } => get(&pair, &quorum).await,
         Command::Watch { watch, pair } => {
             let url = format!("/v1/watch/kv/{}", segment(pair.key.as_encoded_bytes()));
             let session = Session::open(&pair.join).await?;
@@ -100,7 +110,7 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
                 .run(async |client| watch.run(client, url).await)
                 .await
         }
-        Command::Rm(pair) => remove(&pair).await,
+        Command::Rm { quorum, pair } => remove(&pair, &quorum).await,
     }
 }
 
@@ -110,7 +120,7 @@ async fn put(args: PutArgs) -> CommandResult {
     let query = WriteQuery {
         ttl: args.ttl.map(Ttl),
         republish: args.republish.then_some(true),
-        quorum: args.replicas.quorum,
+        ..args.quorum.query().into()
     };
     let describe = |written: &Written| {
         if written.superseded {
@@ -130,10 +140,13 @@ async fn put(args: PutArgs) -> CommandResult {
     .await
 }
 
-async fn get(pair: &KeyArgs) -> CommandResult {
+async fn get(pair: &KeyArgs, quorum: &ReadQuorumArgs) -> CommandResult {
     let session = Session::open(&pair.join).await?;
     let printed = session
-        .run(async |client| versions::print(client.get(pair.url()).send().await?).await)
+        .run(async |client| {
+            let request = client.get(pair.url()).query(&quorum.query());
+            versions::print(request.send().await?).await
+        })
         .await;
     printed.map_err(|failure| match failure.code() {
         Some(Code::NotFound) if pair.looks_like_file() => {
@@ -143,7 +156,7 @@ async fn get(pair: &KeyArgs) -> CommandResult {
     })
 }
 
-async fn remove(pair: &KeyArgs) -> CommandResult {
+async fn remove(pair: &KeyArgs, quorum: &WriteQuorumArgs) -> CommandResult {
     let describe = |written: &Written| {
         if written.previous.is_some() {
             return format!("deleted {} in version {}", pair.shown(), written.version);
@@ -161,7 +174,12 @@ async fn remove(pair: &KeyArgs) -> CommandResult {
         )
     };
     let session = Session::open(&pair.join).await?;
-    signed::write(session, |client| client.delete(pair.url()), describe).await
+    signed::write(
+        session,
+        |client| client.delete(pair.url()).query(&quorum.query()),
+        describe,
+    )
+    .await
 }
 
 impl KeyArgs {

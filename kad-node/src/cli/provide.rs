@@ -2,8 +2,8 @@
 
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
 
-use crate::api::types::{Code, Providers};
-use crate::cli::arguments::JoinArgs;
+use crate::api::types::{Code, Providers, ProvidersQuery};
+use crate::cli::arguments::{JoinArgs, ReadQuorumArgs, WriteQuorumArgs};
 use crate::cli::client::events::Watch;
 use crate::cli::client::{Client, PAGE_SIZE, segment};
 use crate::cli::failure::Failure;
@@ -31,10 +31,12 @@ pub(crate) struct ProvideArgs {
     #[arg(long, value_name = "TEXT", value_parser = |text: &str| parse_short(text, MAX_PROVIDER_PAYLOAD))]
     payload: Option<String>,
     /// Withdraw the announcement
-    #[arg(long, conflicts_with_all = ["payload", "ttl", "republish", "quorum"])]
+    #[arg(long, conflicts_with_all = ["payload", "ttl", "republish"])]
     withdraw: bool,
     #[command(flatten)]
     ttl: TtlArgs,
+    #[command(flatten)]
+    quorum: WriteQuorumArgs,
     #[command(flatten)]
     signer: SignerArgs,
 }
@@ -52,8 +54,10 @@ pub(crate) struct ProvidersArgs {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=i64::from(PAGE_SIZE)))]
     count: u16,
     /// Print the list again whenever it changes
-    #[arg(long)]
+    #[arg(long, conflicts_with = "quorum")]
     watch: bool,
+    #[command(flatten)]
+    read: ReadQuorumArgs,
     #[command(flatten)]
     join: JoinArgs,
 }
@@ -70,14 +74,15 @@ pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
             "withdrew the announcement of {}",
             Untrusted(args.topic.as_bytes())
         );
-        return signed::write(session, |client| client.delete(url), |_| text).await;
+        let query = args.quorum.query();
+        return signed::write(session, |client| client.delete(url).query(&query), |_| text).await;
     }
     signed::write(
         session,
         |client| {
             client
                 .put(url)
-                .query(&args.ttl.query())
+                .query(&args.ttl.query(&args.quorum))
                 .body(args.payload.unwrap_or_default())
         },
         |written| signed::describe(written, "kad-node provide --withdraw"),
@@ -98,14 +103,13 @@ pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
         .await
 }
 
-async fn list(
-    client: &Client,
-    ProvidersArgs { topic, count, .. }: &ProvidersArgs,
-) -> CommandResult {
-    let found: Providers = client
-        .get(format!("{}?limit={count}", url(topic)))
-        .json()
-        .await?;
+async fn list(client: &Client, args: &ProvidersArgs) -> CommandResult {
+    let ProvidersArgs { topic, count, .. } = args;
+    let query = ProvidersQuery {
+        limit: Some(*count),
+        quorum: args.read.quorum,
+    };
+    let found: Providers = client.get(url(topic)).query(&query).json().await?;
     if found.providers.is_empty() {
         return Err(
             Failure::new(Code::NotFound, format!("no provider of {topic} was found"))
@@ -117,6 +121,10 @@ async fn list(
 }
 
 fn warn_if_partial(found: &Providers, count: u16) {
+    if !found.confirmed {
+        warn("read quorum not met: providers may be missing or outdated");
+        return;
+    }
     if found.complete {
         return;
     }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use axum::http::header::IF_MATCH;
 
 use crate::api::types::{Code, Written};
-use crate::cli::arguments::JoinArgs;
+use crate::cli::arguments::{JoinArgs, ReadQuorumArgs, WriteQuorumArgs};
 use crate::cli::client::Client;
 use crate::cli::file::resolve::check_owner;
 use crate::cli::input::ValueArg;
@@ -40,7 +40,12 @@ A version never expires before its predecessor, so --ttl cannot shorten the TTL 
         after_help = "Examples:\n  kad-node record get profile\n  kad-node record get \
             profile@OWNER_ID --json"
     )]
-    Get(ReadArgs),
+    Get {
+        #[command(flatten)]
+        quorum: ReadQuorumArgs,
+        #[command(flatten)]
+        record: ReadArgs,
+    },
     /// Print each new version of a record, and its expiry
     #[command(after_help = "Example:\n  kad-node record watch state@OWNER_ID --count 1 --json")]
     Watch {
@@ -61,6 +66,8 @@ pub(crate) struct WriteArgs {
     /// Write only if N is the current version, which may be a deletion; 0 if there is none
     #[arg(long, value_name = "N")]
     expected: Option<u64>,
+    #[command(flatten)]
+    quorum: WriteQuorumArgs,
     #[command(flatten)]
     signer: SignerArgs,
 }
@@ -110,7 +117,11 @@ impl<T: Display> Display for WithOwner<T> {
 pub(crate) async fn execute(command: Command) -> CommandResult {
     match command {
         Command::Put { ttl, record, value } => record.put(value, &ttl).await,
-        Command::Get(record) => record.with_url(get).await,
+        Command::Get { quorum, record } => {
+            record
+                .with_url(async |client, url| get(client, url, &quorum).await)
+                .await
+        }
         Command::Watch { watch, record } => {
             record
                 .with_url(async |client, url| watch.run(client, url + "/watch").await)
@@ -130,7 +141,7 @@ impl WriteArgs {
                 |client| {
                     client
                         .put(self.url())
-                        .query(&ttl.query())
+                        .query(&ttl.query(&self.quorum))
                         .header(IF_MATCH, self.etag())
                         .body(value)
                 },
@@ -155,7 +166,12 @@ impl WriteArgs {
         };
         signed::write(
             self.signer.open().await?,
-            |client| client.delete(self.url()).header(IF_MATCH, self.etag()),
+            |client| {
+                client
+                    .delete(self.url())
+                    .query(&self.quorum.query())
+                    .header(IF_MATCH, self.etag())
+            },
             describe,
         )
         .await
@@ -190,9 +206,10 @@ impl ReadArgs {
     }
 }
 
-async fn get(client: &Client, url: String) -> CommandResult {
+async fn get(client: &Client, url: String, quorum: &ReadQuorumArgs) -> CommandResult {
     let response = client
         .get(url)
+        .query(&quorum.query())
         .send()
         .await
         .map_err(|failure| match failure.code() {

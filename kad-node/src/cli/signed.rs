@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::UnixTime;
 use crate::api::types::{Ttl, WriteQuery, Written};
-use crate::cli::arguments::{JoinArgs, ReplicasArgs};
+use crate::cli::arguments::{JoinArgs, WriteQuorumArgs};
 use crate::cli::client::{Client, Request};
 use crate::cli::daemon;
 use crate::cli::failure::Failure;
@@ -33,8 +33,6 @@ pub(crate) struct TtlArgs {
     /// Republish it despite --ttl, which then is the longest time for which it outlasts the node
     #[arg(long, conflicts_with = "sign_with")]
     republish: bool,
-    #[command(flatten)]
-    replicas: ReplicasArgs,
 }
 
 impl SignerArgs {
@@ -44,11 +42,11 @@ impl SignerArgs {
 }
 
 impl TtlArgs {
-    pub(crate) fn query(&self) -> WriteQuery {
+    pub(crate) fn query(&self, quorum: &WriteQuorumArgs) -> WriteQuery {
         WriteQuery {
             ttl: self.ttl.map(Ttl),
             republish: self.republish.then_some(true),
-            quorum: self.replicas.quorum,
+            ..quorum.query().into()
         }
     }
 }

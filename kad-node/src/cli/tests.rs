@@ -132,7 +132,7 @@ fn an_obviously_wrong_command_gets_a_hint_that_names_the_right_command() {
         ("record put state", "- for standard input"),
         ("run --network-kind own", "'cluster'"),
         ("run --copies 3", "'--replication-factor'"),
-        ("file put notes.txt --min-copies 2", "'--min-replicas'"),
+        ("file put notes.txt --min-copies 2", "'--quorum'"),
         ("put city Paris --renew", "'--republish'"),
         ("network new family", "'kad-node member init NAME'"),
     ] {

@@ -5,11 +5,13 @@ use std::io::{self, IsTerminal as _};
 use axum::http::header::ETAG;
 use axum::response::Response;
 
-use crate::api::types::{EXPIRES_HEADER, KEY_HEADER, Record, Value, WRITER_HEADER};
+use crate::api::types::{
+    CONFIRMED_HEADER, EXPIRES_HEADER, KEY_HEADER, Record, Value, WRITER_HEADER,
+};
 use crate::cli::client::events::Watch;
 use crate::cli::client::{Client, read_body, read_header};
 use crate::cli::format::{counted, until};
-use crate::cli::output::{CommandResult, Output, is_json, stdout_failure, write_stdout};
+use crate::cli::output::{CommandResult, Output, is_json, stdout_failure, warn, write_stdout};
 use crate::cli::parse::parse_count;
 use crate::cli::untrusted::Untrusted;
 
@@ -35,7 +37,10 @@ pub(crate) async fn print(response: Response) -> CommandResult {
         time.to_owned().try_into().ok()
     })?;
     let writer = read_header(&response, WRITER_HEADER, text).ok();
+    let confirmed = read_header(&response, CONFIRMED_HEADER, |flag| flag.parse().ok())?;
     let value = read_body(response).await?;
+
+    warn_unless_confirmed(confirmed);
     if !is_json() && !io::stdout().is_terminal() {
         write_stdout(&value).await.map_err(stdout_failure)?;
         return Ok(Output::default());
@@ -50,11 +55,18 @@ pub(crate) async fn print(response: Response) -> CommandResult {
         version,
         deleted: false,
         expired: false,
+        confirmed,
         writer,
         value: Value::new(&value),
         expires: Some(expires),
     };
     Ok(Output::new(record, lines.join("\n")))
+}
+
+fn warn_unless_confirmed(is_confirmed: bool) {
+    if !is_confirmed {
+        warn("read quorum not met: a newer version may exist");
+    }
 }
 
 impl WatchArgs {
@@ -72,6 +84,7 @@ impl WatchArgs {
             };
             if is_new {
                 changes += 1;
+                warn_unless_confirmed(record.confirmed);
                 Output::new(&record, summary(&record)).print().await?;
             }
             // With this id, such a node also reports that the version has expired meanwhile.

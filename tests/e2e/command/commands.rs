@@ -88,7 +88,7 @@ fn a_stored_value_is_fetched_by_its_key() {
         at,
         "--ttl",
         "2h",
-        "--min-replicas",
+        "--quorum",
         "3",
         path(&input),
     ])
@@ -237,7 +237,7 @@ fn too_few_replicas_give_exit_status_1() {
         "file",
         "put",
         "--json",
-        "--min-replicas",
+        "--quorum",
         "2",
         "--bootstrap",
         &daemon.address,
@@ -246,7 +246,7 @@ fn too_few_replicas_give_exit_status_1() {
     let sentence = run_with_input(&arguments, b"x").failure(1);
     assert!(
         sentence.contains("too few replicas: 1 replica, but the minimum is 2")
-            && sentence.contains("--min-replicas"),
+            && sentence.contains("--quorum"),
         "{sentence}"
     );
 }
@@ -266,7 +266,7 @@ fn a_signed_record_is_written_read_and_deleted_if_the_version_matches() {
         )
     };
 
-    let first = put(&[], b"one").json();
+    let first = put(&["--wait-for-all"], b"one").json();
     assert_eq!(first["replicas"], 2);
     let name = format!("status@{id}");
     assert_eq!(first["writer"], id);
@@ -388,7 +388,12 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
             .contains("no provider")
     );
     let payload = "here \u{1b}[31m";
-    let provided = run(&[provide.as_slice(), &["--payload", payload]].concat()).json();
+    let provided = run(&[
+        provide.as_slice(),
+        &["--payload", payload, "--wait-for-all"],
+    ]
+    .concat())
+    .json();
     assert_eq!(provided["writer"], id.as_str());
     assert_eq!(provided["replicas"], 2);
     assert_eq!(provided["republished"], false);
@@ -408,7 +413,7 @@ fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
 
     // Both may be of the same second; the withdrawal wins then.
     assert_eq!(
-        run(&[provide.as_slice(), &["--withdraw"]].concat()).json()["replicas"],
+        run(&[provide.as_slice(), &["--withdraw", "--wait-for-all"]].concat()).json()["replicas"],
         2
     );
     run(&["providers", &what, &at, "--json"]).failure(1);

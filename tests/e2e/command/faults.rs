@@ -50,11 +50,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
         "{}",
         refused.stderr
     );
-    assert!(
-        !refused.stderr.contains("--min-replicas"),
-        "{}",
-        refused.stderr
-    );
+    assert!(!refused.stderr.contains("--quorum"), "{}", refused.stderr);
     assert_eq!(stores(), json!(false));
     let status = run(&["status", "--json", "--data", path(dir.path())]);
     assert_eq!(status.status.code(), Some(3));

@@ -92,10 +92,7 @@ impl Measurement {
         let at = format!("--bootstrap={}", self.daemon.address);
         let transfer = tokio::task::spawn_blocking(move || {
             let content = noise(1, 1_000_000);
-            let put = run_with_input(
-                &["file", "put", "--json", "--min-replicas=1", &at, "-"],
-                &content,
-            );
+            let put = run_with_input(&["file", "put", "--json", "--quorum=1", &at, "-"], &content);
             assert!(put.status.success(), "{put:?}");
             let got = run(&["file", "get", &at, &text(&put.last_json()["key"])]);
             assert!(got.stdout == content, "{}", got.stderr);

@@ -130,7 +130,7 @@ fn invalid_arguments_are_refused() {
     );
     refused(&["file", "put", "-", "--ttl", "soon"], &["24h"]);
     refused(&["file", "put", "-", "--ttl", "0s"], &["1s"]);
-    refused(&["file", "put", "-", "--min-replicas", "0"], &["1..=32"]);
+    refused(&["file", "put", "-", "--quorum", "0"], &["1..=32"]);
     refused(&["record", "put", &"s".repeat(65), "value"], &["1 to 63"]);
     refused(
         &["provide", KEY, "--payload", &"p".repeat(1025)],

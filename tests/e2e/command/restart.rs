@@ -19,7 +19,7 @@ fn a_restarted_daemon_has_its_identity_records_and_contacts() {
         "file",
         "put",
         "--json",
-        "--min-replicas",
+        "--quorum",
         "2",
         "--bootstrap",
         &daemon.address,

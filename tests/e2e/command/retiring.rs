@@ -55,7 +55,7 @@ fn a_node_that_leaves_hands_over_the_republications_that_another_node_has_missed
             "file",
             "put",
             "--json",
-            "--min-replicas",
+            "--quorum",
             "1",
             "--ttl",
             ttl,

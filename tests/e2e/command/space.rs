@@ -124,15 +124,16 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
         .run(&["file", "put", path(&file)])
         .failure(1);
     assert!(
-        error.contains("1 of 3 replicas (2 nodes are full)") && error.contains("--min-replicas 1"),
+        error.contains("1 of 3 replicas (2 nodes are full)") && error.contains("--quorum 1"),
         "{error}"
     );
-    let accepted = machines.all[0].run(&["file", "put", "--json", "--min-replicas=1", path(&file)]);
+    let accepted = machines.all[0].run(&["file", "put", "--json", "--quorum=1", path(&file)]);
     assert_eq!(accepted.json_with_warning()["replicas"], 1);
 
     machines.all[1].stop(Signal::SIGTERM);
     machines.all[2].stop(Signal::SIGTERM);
-    let deleted = machines.all[0].run(&[&["record", "rm", "name"], &record[..]].concat());
+    let deleted =
+        machines.all[0].run(&[&["record", "rm", "name", "--wait-for-all"], &record[..]].concat());
     assert_eq!(deleted.json_with_warning()["missing"]["unreachable"], 2);
 }
 

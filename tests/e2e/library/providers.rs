@@ -228,7 +228,7 @@ fn a_payload_that_is_too_long_is_refused_and_not_cut() {
             .providers()
             .announce(KEY)
             .owner(&own)
-            .payload(&[7; 1025])
+            .payload([7; 1025])
             .await;
         let error = provided.unwrap_err().to_string();
         assert!(error.contains("larger than"), "{error}");

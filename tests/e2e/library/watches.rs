@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, ready};
 use futures::{Stream, StreamExt as _};
 use kad_core::{Announcement, Contact, Key, Keypair, NodeId, Record};
 use kad_net::memory::MemoryTransport;
@@ -12,11 +12,11 @@ use kad_net::quic::QuicLimits;
 use kad_net::wire::watch::{Changes, MAX_WAIT, Watch};
 use kad_net::{Answer, Inbound, Reply as _, Transport, TransportStats, WireAddress};
 use kad_node::net::Mdns;
-use kad_node::{Builder, ModePolicy, Node, NodeError, signed_key, testing, topic_key};
+use kad_node::{Builder, Change, ModePolicy, Node, NodeError, signed_key, testing, topic_key};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::support::{contact, socket, with_k};
+use crate::support::{MINUTE, contact, socket, with_k};
 
 /// Shorter than the wait of a holder, so that a change cannot arrive through a timeout.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -39,7 +39,7 @@ fn key(salt: u16) -> Key {
 
 async fn write(node: &Node, salt: u16) -> u64 {
     node.signed()
-        .put(&salt.to_be_bytes(), "value")
+        .put(salt.to_be_bytes(), "value")
         .owner(&keypair(200))
         .quorum(1)
         .await
@@ -62,7 +62,7 @@ fn a_node_alone_watches_a_record_that_does_not_exist_yet() {
         let mut watch = node.signed().watch_by_key(key(0));
         assert!(timeout(PATIENCE, watch.next()).await.is_err());
         let version = write(&node, 0).await;
-        assert_eq!(next(&mut watch).await.version(), version);
+        assert_eq!(next(&mut watch).await.version().unwrap(), version);
     });
 }
 
@@ -73,20 +73,79 @@ fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
         let version = write(&nodes[2], 0).await;
         let watcher = network.start(client()).await.unwrap();
         let mut watch = watcher.signed().watch_by_key(key(0));
-        assert_eq!(next(&mut watch).await.version(), version);
+        assert_eq!(next(&mut watch).await.version().unwrap(), version);
         let (reads, counted) = watch::channel(0);
         watcher
             .diagnostics()
             .observe_queries(move |_, _| reads.send_modify(|reads| *reads += 1));
         let version = write(&nodes[2], 0).await;
         assert_eq!(
-            (next(&mut watch).await.version(), *counted.borrow()),
+            (next(&mut watch).await.version().unwrap(), *counted.borrow()),
             (version, 0)
         );
         network.crash(&nodes[0]).await;
         network.crash(&nodes[1]).await;
         let version = write(&nodes[2], 0).await;
-        assert_eq!(next(&mut watch).await.version(), version);
+        assert_eq!(next(&mut watch).await.version().unwrap(), version);
+    });
+}
+
+/// The next item that is not an error.
+async fn next_success<T>(watch: &mut kad_node::Watch<T>) -> T {
+    let mut successes = watch.filter_map(|item| ready(item.ok()));
+    timeout(2 * MINUTE, successes.next())
+        .await
+        .unwrap()
+        .unwrap()
+}
+
+#[test]
+fn a_watch_that_was_cut_off_reports_the_missed_change_and_then_its_recovery() {
+    testing::run(1, async |network| {
+        let nodes = network.start_many(3, server()).await.unwrap();
+        let watcher = network.start(client()).await.unwrap();
+        write(&nodes[0], 0).await;
+        let mut watch = watcher.signed().watch_by_key(key(0));
+        next(&mut watch).await;
+
+        for misses_a_change in [true, false] {
+            network.disconnect(&watcher);
+            let item = timeout(MAX_WAIT + PATIENCE, watch.next()).await;
+            assert!(matches!(item, Ok(Some(Err(_)))), "{item:?}");
+
+            if misses_a_change {
+                let version = write(&nodes[0], 0).await;
+                network.reconnect(&watcher);
+                assert_eq!(next_success(&mut watch).await.version(), Some(version));
+            } else {
+                network.reconnect(&watcher);
+            }
+            assert_eq!(next_success(&mut watch).await, Change::Recovered);
+            assert!(timeout(5 * MINUTE, watch.next()).await.is_err());
+        }
+    });
+}
+
+#[test]
+fn a_watch_of_a_list_fails_once_its_node_is_isolated_and_repeats_the_list_when_it_recovers() {
+    testing::run(1, async |network| {
+        let holder = network.start(server()).await.unwrap();
+        let watcher = network.start(client()).await.unwrap();
+        let topic = topic_key("topic");
+        holder.providers().announce(topic).await.unwrap();
+        let mut lists = watcher.providers().watch(topic);
+        let before = next(&mut lists).await;
+
+        // A ban empties the routing table long before the waiting request times out.
+        network.disconnect(&watcher);
+        watcher.peers().ban(holder.id(), MINUTE).await.unwrap();
+        let item = timeout(Duration::from_secs(1), lists.next()).await;
+        assert!(matches!(item, Ok(Some(Err(_)))), "{item:?}");
+
+        network.reconnect(&watcher);
+        watcher.peers().unban(holder.id()).await.unwrap();
+        assert_eq!(next_success(&mut lists).await, before);
+        assert!(timeout(5 * MINUTE, lists.next()).await.is_err());
     });
 }
 
@@ -266,7 +325,7 @@ fn one_subnet_cannot_take_all_waiting_requests_and_a_refused_watch_still_gets_it
         let mut watch = watcher.signed().watch_by_key(key(0));
         for _ in 0..2 {
             let version = write(&node, 0).await;
-            assert_eq!(next(&mut watch).await.version(), version);
+            assert_eq!(next(&mut watch).await.version().unwrap(), version);
         }
     });
 }
@@ -292,7 +351,7 @@ async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
         let written: Vec<u64> = writes.buffered(parallel).collect().await;
         let changes = join_all(watches.iter_mut().map(next)).await;
         assert_eq!(
-            Vec::from_iter(changes.iter().map(|change| change.version())),
+            Vec::from_iter(changes.iter().map(|change| change.version().unwrap())),
             written
         );
     }
@@ -315,7 +374,7 @@ fn watches_move_to_the_new_holders_when_the_network_grows() {
             let written = join_all((0..20).map(|salt| write(&nodes[0], salt))).await;
             let changes = join_all(watches.iter_mut().map(next)).await;
             assert_eq!(
-                Vec::from_iter(changes.iter().map(|change| change.version())),
+                Vec::from_iter(changes.iter().map(|change| change.version().unwrap())),
                 written
             );
         }
@@ -351,7 +410,10 @@ fn one_address_with_the_ids_closest_to_a_key_does_not_silence_its_watch() {
         for writer in &nodes[..5] {
             let version = write(writer, 0).await;
             let change = timeout(Duration::from_secs(1), watch.next()).await;
-            assert_eq!(change.unwrap().unwrap().unwrap().version(), version);
+            assert_eq!(
+                change.unwrap().unwrap().unwrap().version().unwrap(),
+                version
+            );
         }
     });
 }

@@ -32,8 +32,9 @@
 //! ```
 //!
 //! An immutable value that was put with [`Put::republish`](kad_dht::Put::republish) is
-//! pinned as a file without a label. [`LocalStore::leases`](kad_dht::local_store::LocalStore::leases) lists the other records
-//! that the node republishes.
+//! pinned as a file without a label.
+//! [`LocalStore::leases`](kad_dht::local_store::LocalStore::leases) lists the other records that
+//! the node republishes.
 
 pub(super) mod editor;
 mod error;
@@ -221,7 +222,8 @@ impl<'a> Pins<'a> {
     }
 
     /// Like [`add`](Self::add), but returns once the pin is on disk. The node downloads the file,
-    /// and retries after any failure. Until then, its [health](kad_dht::diagnostics::Diagnostics::health) is degraded.
+    /// and retries after any failure. Until then, its
+    /// [health](kad_dht::diagnostics::Diagnostics::health) is degraded.
     ///
     /// # Errors
     /// [`PinError::LabelTooLong`], or [`PinError::Node`] if the store fails.

@@ -37,7 +37,8 @@ impl Builder {
     }
 
     /// Decides which peers this node admits, by their proven id, their address and their
-    /// [metadata](Self::metadata). Default: all peers that are not [banned](crate::peers::Peers::ban).
+    /// [metadata](Self::metadata). Default: all peers that are not
+    /// [banned](crate::peers::Peers::ban).
     ///
     /// The verdict also applies to relays and to the connections of applications. It holds until
     /// [`Peers::recheck`](crate::peers::Peers::recheck). A peer that is admitted as a client is

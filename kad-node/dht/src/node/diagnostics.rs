@@ -115,8 +115,8 @@ impl Diagnostics<'_> {
     }
 
     /// Waits until this node is refused, within 30 s of its start, because another running process
-    /// has its key. The program should then [shut it down](Node::shutdown). Only a fresh signature of
-    /// that process counts; the word of a peer is logged.
+    /// has its key. The program should then [shut it down](Node::shutdown). Only a fresh signature
+    /// of that process counts; the word of a peer is logged.
     pub async fn refused_as_duplicate(self) {
         let mut conflict = self.node.inner.key_conflict.clone();
         if conflict
@@ -144,9 +144,9 @@ impl Diagnostics<'_> {
     /// and may name dead nodes.
     ///
     /// # Errors
-    /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
-    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its subnet prevented
-    /// the request.
+    /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not
+    /// answer, with `Refused` if it refuses, with `NotAsked` if the dial limit of its subnet
+    /// prevented the request.
     pub async fn ask_closest(
         self,
         contact: Contact<NodeAddress>,
@@ -196,8 +196,8 @@ impl Diagnostics<'_> {
     /// client uses that number for the replication factor of its later writes.
     ///
     /// # Errors
-    /// [`NodeError::Query`]: with [`QueryError::Refused`] if the node stores nothing for others or its store fails,
-    /// with `Unanswered` if it does not answer.
+    /// [`NodeError::Query`]: with `Refused` if the node stores nothing for others or
+    /// its store fails, with `Unanswered` if it does not answer.
     pub async fn space(self, contact: Contact<NodeAddress>) -> Result<Space, NodeError> {
         Ok(self
             .node

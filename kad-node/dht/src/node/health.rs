@@ -208,9 +208,9 @@ impl Diagnostics<'_> {
     ///
     /// The node is healthy if its records have their replicas on nodes that answer, two at
     /// least, and nothing is left to fetch. A full node is replaced by the next one, and an
-    /// unreachable one counts until it is [forgotten](super::Cluster::forget). In an open network the verdict
-    /// covers what is left to fetch, and the node's leased records in up to 16 regions of the key
-    /// space.
+    /// unreachable one counts until it is [forgotten](super::Cluster::forget). In an open network
+    /// the verdict covers what is left to fetch, and the node's leased records in up to 16 regions
+    /// of the key space.
     ///
     /// With the applications, it covers each chunk of each pinned file, also the chunks that this
     /// node does not hold. No chunk is read, so damage counts only once a read, the scrub or

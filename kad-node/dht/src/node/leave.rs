@@ -1,5 +1,5 @@
-//! Takes a machine out of its network: [`Cluster::leave`] on a machine that works, [`Cluster::forget`]
-//! for one that is gone.
+//! Takes a machine out of its network: [`Cluster::leave`] on a machine that works,
+//! [`Cluster::forget`] for one that is gone.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -212,7 +212,8 @@ impl Cluster<'_> {
 
     /// Stops counting a machine that is gone for good, here and on the other machines that answer.
     /// Returns the number of these. Puts then want one replica fewer, and the
-    /// [`health`](super::Diagnostics::health) no longer waits for the machine. If it returns, it counts again.
+    /// [`health`](super::Diagnostics::health) no longer waits for the machine. If it returns, it
+    /// counts again.
     ///
     /// # Errors
     /// [`ForgetError::Unknown`], [`ForgetError::Answers`], or [`NodeError::Stopped`].
@@ -232,8 +233,8 @@ impl Cluster<'_> {
     }
 
     /// The other machines that count as storing nodes, whether they answer or not; empty in an open
-    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget), or
-    /// until another node answers at its address.
+    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget),
+    /// or until another node answers at its address.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].

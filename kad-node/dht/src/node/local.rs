@@ -61,7 +61,8 @@ impl Node {
 impl LocalStore<'_> {
     /// The unexpired records in this node's store, of one kind or of all kinds, in the order of their
     /// keys. The list has deletions too, but neither peer records nor the
-    /// [shared set](crate::local_store::ReplicaClass::Shared) of a closed network. The validator is not asked.
+    /// [shared set](crate::local_store::ReplicaClass::Shared) of a closed network. The validator is
+    /// not asked.
     ///
     /// The stream reads 64 records at a time. A record that is added or removed meanwhile may be
     /// missing. It ends after an error, which is [`NodeError::Store`] or [`NodeError::Stopped`].

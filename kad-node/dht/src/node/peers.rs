@@ -100,8 +100,8 @@ impl Peers<'_> {
         self.node.inner.quic.as_ref()?.path_to(&peer)
     }
 
-    /// The [metadata](crate::Builder::metadata) that an admitted peer has presented last. It is kept
-    /// for the contacts of the routing table, and for the last 1,024 other peers at least.
+    /// The [metadata](crate::Builder::metadata) that an admitted peer has presented last. It is
+    /// kept for the contacts of the routing table, and for the last 1,024 other peers at least.
     #[must_use]
     pub fn metadata(self, peer: NodeId) -> Option<Bytes> {
         if self.node.inner.gate.is_id_banned(peer) {
@@ -110,8 +110,8 @@ impl Peers<'_> {
         self.node.inner.gate.metadata(peer)
     }
 
-    /// Bans a node, an IP address or a [`Subnet`](crate::peers::Subnet) for this time, which replaces the
-    /// time of an earlier ban.
+    /// Bans a node, an IP address or a [`Subnet`](crate::peers::Subnet) for this time, which
+    /// replaces the time of an earlier ban.
     ///
     /// The connections of a banned peer are closed, and it gets no answer, also through a relay. It
     /// has left the routing table when this method returns. If it held records with this node, a
@@ -121,7 +121,8 @@ impl Peers<'_> {
     /// A node with a data directory or its own store saves its bans, and logs a failure to do so.
     ///
     /// # Errors
-    /// [`NodeError::TooManyBans`] at [`MAX_BANS`](crate::peers::MAX_BANS) bans, or [`NodeError::Stopped`].
+    /// [`NodeError::TooManyBans`] at [`MAX_BANS`](crate::peers::MAX_BANS) bans, or
+    /// [`NodeError::Stopped`].
     ///
     /// # Cancel safety
     /// The ban applies from the first poll on, but may not be saved.

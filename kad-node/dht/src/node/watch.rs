@@ -16,7 +16,7 @@ use futures::FutureExt as _;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use kad_core::record::{Slot, version_order};
 use kad_core::{Key, Kind, Listing, NodeId, Record, UnixTime};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use self::refresh::Refresher;
 pub(crate) use self::subscriptions::Subscriptions;
@@ -46,6 +46,9 @@ pub enum Change<T = SignedValue> {
         /// The version that has expired.
         version: u64,
     },
+    /// A read has succeeded again, after the watch had yielded an error. Any change that the watch
+    /// had missed was reported before this item.
+    Recovered,
 }
 
 impl Change {
@@ -64,26 +67,29 @@ impl Change {
             Self::Written(value) => Change::Written(convert(value)),
             Self::Deleted { version } => Change::Deleted { version },
             Self::Expired { version } => Change::Expired { version },
+            Self::Recovered => Change::Recovered,
         }
     }
 
-    /// The version.
+    /// The version; `None` for [`Recovered`](Self::Recovered).
     #[must_use]
-    pub const fn version(&self) -> u64 {
+    pub const fn version(&self) -> Option<u64> {
         match self {
-            Self::Written(value) => value.version,
-            Self::Deleted { version } | Self::Expired { version } => *version,
+            Self::Written(value) => Some(value.version),
+            Self::Deleted { version } | Self::Expired { version } => Some(*version),
+            Self::Recovered => None,
         }
     }
 }
 
 impl Change<Pair> {
-    /// The version.
+    /// The version; `None` for [`Recovered`](Self::Recovered).
     #[must_use]
-    pub const fn version(&self) -> u64 {
+    pub const fn version(&self) -> Option<u64> {
         match self {
-            Self::Written(pair) => pair.version,
-            Self::Deleted { version } | Self::Expired { version } => *version,
+            Self::Written(pair) => Some(pair.version),
+            Self::Deleted { version } | Self::Expired { version } => Some(*version),
+            Self::Recovered => None,
         }
     }
 }
@@ -131,7 +137,7 @@ impl Node {
     }
 
     /// Yields the items that `to_items` makes of the live records under a key, whenever the
-    /// `identity` of an item or the completeness of the list changes.
+    /// `identity` of an item or the completeness of the list changes, and after a recovery.
     fn watch_list<T: Send + 'static, I: PartialEq + Send + 'static>(
         &self,
         key: Key,
@@ -140,21 +146,23 @@ impl Node {
         identity: fn(&T) -> I,
     ) -> BoxStream<'static, Result<Listing<T>, NodeError>> {
         let mut last = None;
-        self.observe(key, kind, move |node, view, now| {
+        self.observe(key, kind, move |node, view, now, has_recovered| {
             let live = Vec::from_iter(view.records().filter(|record| record.is_live(now)));
             let count = live.len();
             let items = to_items(node, live);
             let is_complete = view.is_complete && items.len() == count;
             let state = Some((Vec::from_iter(items.iter().map(identity)), is_complete));
-            if state == last {
-                return None;
+            if state == last && !has_recovered {
+                return Vec::new();
             }
             last = state;
-            Some(Listing {
+
+            let is_confirmed = view.failure.is_none();
+            vec![Listing {
                 items,
-                is_complete,
-                is_confirmed: super::records::IS_CONFIRMED,
-            })
+                is_complete: is_complete && is_confirmed,
+                is_confirmed,
+            }]
         })
     }
 
@@ -166,40 +174,55 @@ impl Node {
         convert: fn(SignedValue) -> T,
     ) -> BoxStream<'static, Result<Change<T>, NodeError>> {
         let mut reported = Reported::Before(after);
-        self.observe(slot.key, slot.kind, move |node, view, now| {
-            let record = view.records().next().filter(|record| record.expiry() > now);
-            if let Some(record) = record {
-                // A later read through this node must not return an older version.
-                node.remember(slot, Some(record.clone()));
-            }
-            let (holders, stats) = view.read?;
-            let newest = NewestVersion {
-                record: record.cloned(),
-                holders: holders.max(1),
-                stats,
-            };
-            Some(reported.update(newest, now)?.map(convert))
-        })
+        self.observe(
+            slot.key,
+            slot.kind,
+            move |node, view, now, has_recovered| {
+                let record = view.records().next().filter(|record| record.expiry() > now);
+                if let Some(record) = record {
+                    // A later read through this node must not return an older version.
+                    node.remember(slot, Some(record.clone()));
+                }
+
+                let (holders, stats) = view.read.unwrap_or_default();
+                let newest = NewestVersion {
+                    record: record.cloned(),
+                    holders: holders.max(1),
+                    stats,
+                };
+                let mut change = reported.update(newest, now);
+                if let Some(Change::Written(value)) = &mut change {
+                    value.is_confirmed = view.failure.is_none();
+                }
+
+                let mut changes = Vec::from_iter(change.map(|change| change.map(convert)));
+                if has_recovered {
+                    changes.push(Change::Recovered);
+                }
+                changes
+            },
+        )
     }
 
-    /// Yields what `report` returns after each change or expiry of the records under a key.
+    /// Yields what `report` returns after each change or expiry of the records under a key. Its
+    /// last argument says whether this is the first successful read since an error was yielded.
     fn observe<T: Send + 'static>(
         &self,
         key: Key,
         kind: Kind,
-        report: impl FnMut(&Self, &View, UnixTime) -> Option<T> + Send + 'static,
+        report: impl FnMut(&Self, &View, UnixTime, bool) -> Vec<T> + Send + 'static,
     ) -> BoxStream<'static, Result<T, NodeError>> {
         let node = self.clone();
         let start = async move {
             stream::unfold(
                 (Observer::start(node, key, kind), report),
                 |(mut observer, mut report)| async move {
-                    let item = observer.next(&mut report).await?;
-                    Some((item, (observer, report)))
+                    let items = observer.next(&mut report).await?;
+                    Some((stream::iter(items), (observer, report)))
                 },
             )
         };
-        stream::once(start).flatten().boxed()
+        stream::once(start).flatten().flatten().boxed()
     }
 }
 
@@ -247,7 +270,10 @@ fn rank(seed: &[u8; 32], id: NodeId) -> [u8; 32] {
 struct Observer {
     node: Node,
     view: watch::Receiver<View>,
-    errors: mpsc::Receiver<NodeError>,
+    /// The number of failed reads when the latest error was yielded.
+    reported_failures: u64,
+    /// Whether an error was yielded, and no recovery since.
+    is_failing: bool,
     next_expiry: Option<UnixTime>,
     _task: TaskGuard,
 }
@@ -255,42 +281,52 @@ struct Observer {
 impl Observer {
     fn start(node: Node, key: Key, kind: Kind) -> Self {
         let (sender, view) = watch::channel(View::new(key, kind));
-        let (error_sender, errors) = mpsc::channel(1);
-        let refreshing = Refresher::new(node.clone(), sender).run(error_sender);
+        let refreshing = Refresher::new(node.clone(), sender).run();
         let task = TaskGuard::spawn(node.inner.tasks.finite("watch", refreshing.map(drop)));
         Self {
             node,
             view,
-            errors,
+            reported_failures: 0,
+            is_failing: false,
             next_expiry: None,
             _task: task,
         }
     }
 
+    /// Waits until the view changes or a record expires, and returns the resulting items, if any.
+    /// `None` once the node has stopped.
     async fn next<T>(
         &mut self,
-        report: &mut impl FnMut(&Node, &View, UnixTime) -> Option<T>,
-    ) -> Option<Result<T, NodeError>> {
-        loop {
-            let until = |expiry| self.node.inner.environment.until(expiry);
-            let until_expiry = self.next_expiry.map_or(Duration::MAX, until);
-            tokio::select! {
-                biased;
-                () = self.node.stopped() => return None,
-                error = self.errors.recv() => return error.filter(|error| !matches!(error, NodeError::Stopped)).map(Err),
-                changed = self.view.changed() => changed.ok()?,
-                () = tokio::time::sleep(until_expiry.min(CLOCK_CHECK_INTERVAL)) => {}
-            }
-            let view = self.view.borrow_and_update();
-            let now = self.node.now();
-            self.next_expiry = view
-                .records()
-                .map(|record| record.end())
-                .filter(|expiry| *expiry > now)
-                .min();
-            if let Some(item) = view.read.and_then(|_| report(&self.node, &view, now)) {
-                return Some(Ok(item));
-            }
+        report: &mut impl FnMut(&Node, &View, UnixTime, bool) -> Vec<T>,
+    ) -> Option<Vec<Result<T, NodeError>>> {
+        let until = |expiry| self.node.inner.environment.until(expiry);
+        let until_expiry = self.next_expiry.map_or(Duration::MAX, until);
+        tokio::select! {
+            biased;
+            () = self.node.stopped() => return None,
+            changed = self.view.changed() => changed.ok()?,
+            () = tokio::time::sleep(until_expiry.min(CLOCK_CHECK_INTERVAL)) => {}
         }
+
+        let view = self.view.borrow_and_update();
+        let now = self.node.now();
+        let expiries = view.records().map(|record| record.end());
+        self.next_expiry = expiries.filter(|expiry| *expiry > now).min();
+
+        let mut items = Vec::new();
+        match &view.failure {
+            Some(NodeError::Stopped) => return None,
+            Some(error) if view.failures > self.reported_failures => items.push(Err(error.clone())),
+            _ => {}
+        }
+        let has_recovered = self.is_failing && view.failure.is_none();
+        self.is_failing = view.failure.is_some();
+        self.reported_failures = view.failures;
+
+        if view.read.is_some() {
+            let reported = report(&self.node, &view, now, has_recovered);
+            items.extend(reported.into_iter().map(Ok));
+        }
+        Some(items)
     }
 }

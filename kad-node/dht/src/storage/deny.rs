@@ -30,9 +30,9 @@ const MAX_BYTES: u64 = 16 << 20;
 /// [`Builder::deny_list`](crate::Builder::deny_list).
 ///
 /// The text form has one entry per line: `KEY` or `key KEY` denies a key, and `publisher PUBLIC_KEY`
-/// all records of a publisher. `ban NODE_ID`, `ban IP` or `ban IP/LENGTH` [bans](crate::peers::Peers::ban)
-/// peers for as long as they are listed. `node NODE_ID` denies the records of a node, and bans it.
-/// Keys and ids have 64 hexadecimal digits. `#` begins a comment.
+/// all records of a publisher. `ban NODE_ID`, `ban IP` or `ban IP/LENGTH`
+/// [bans](crate::peers::Peers::ban) peers for as long as they are listed. `node NODE_ID` denies the
+/// records of a node, and bans it. Keys and ids have 64 hexadecimal digits. `#` begins a comment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DenyList {
     keys: HashSet<Key>,

@@ -50,8 +50,8 @@ pub trait StoreHooks: Send + Sync + 'static {
         Ok(())
     }
 
-    /// [`LocalStore::end_lease`](crate::local_store::LocalStore::end_lease) or `stop_republishing` is about to end a lease.
-    /// Returns false if the application needs the record.
+    /// [`LocalStore::end_lease`](crate::local_store::LocalStore::end_lease) or `stop_republishing`
+    /// is about to end a lease. Returns false if the application needs the record.
     fn on_lease_end(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<bool, StoreError> {
         Ok(true)
     }

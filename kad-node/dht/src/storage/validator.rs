@@ -22,9 +22,9 @@ pub const VALIDATION_DEADLINE: Duration = Duration::from_secs(2);
 ///
 /// The validator gets each verified record that the application writes or reads, from peers and from
 /// the local store, and each record that the node is to store for others. It gets neither peer
-/// records nor the [shared set](crate::local_store::ReplicaClass::Shared) of a closed network. It is called from
-/// several tasks concurrently, and again for each replica of a record, so keep a cache for slow
-/// lookups. It must not block its thread.
+/// records nor the [shared set](crate::local_store::ReplicaClass::Shared) of a closed network. It
+/// is called from several tasks concurrently, and again for each replica of a record, so keep a
+/// cache for slow lookups. It must not block its thread.
 ///
 /// | decision | a write of the application | a record to store | a read or a watch |
 /// |---|---|---|---|

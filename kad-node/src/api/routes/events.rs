@@ -20,6 +20,11 @@ pub(super) fn event(name: &str, data: &impl Serialize) -> Event {
         .expect("the types of the API have only text as keys")
 }
 
+/// The event with which a watch reports its first successful read after a `problem`.
+pub(super) fn recovered() -> Event {
+    Event::default().event("recovered").data("{}")
+}
+
 /// Sends events, and a comment after 15 s without an event. An error becomes the event `problem`,
 /// and the stream continues.
 pub(super) fn respond(

@@ -63,6 +63,7 @@ pub(super) async fn put(
         ttl: query.ttl,
         republish: needs_pin.then_some(true),
         quorum: query.quorum,
+        ..WriteQuery::default()
     };
     let put = api.put_options(&write, DEFAULT_TTL)?;
     // A node that is still joining would count too few storing nodes. If joining fails, the put

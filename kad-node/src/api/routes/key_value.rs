@@ -11,12 +11,16 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use kad_core::record::{MAX_SIGNED_VALUE, chosen_key};
 use percent_encoding::percent_decode_str;
 
-use super::records::{describe, etag, last_event_id, respond_with_events, respond_with_value};
+use super::events;
+use super::options::quorum;
+use super::records::{change_event, etag, last_event_id, respond_with_value};
 use crate::Stored;
 use crate::api::Api;
-use crate::api::extract::{NoParameters, Query, small_body};
+use crate::api::extract::{Query, small_body};
 use crate::api::server::Connection;
-use crate::api::types::{Code, Problem, Record, WRITER_HEADER, WriteQuery, Written};
+use crate::api::types::{
+    Code, Problem, QuorumQuery, ReadQuery, Record, WRITER_HEADER, WriteQuery, Written,
+};
 
 /// The key at the end of a path: any bytes, percent-encoded. Its slashes need not be encoded.
 pub(super) struct KeyPath(Vec<u8>);
@@ -38,9 +42,11 @@ impl<S: Send + Sync> FromRequestParts<S> for KeyPath {
 pub(super) async fn get(
     State(api): State<Api>,
     KeyPath(key): KeyPath,
+    Query(query): Query<ReadQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let Some(pair) = api.node.get(&key).await? else {
+    let found = api.node.get(&key).quorum(quorum(query.quorum)?).await?;
+    let Some(pair) = found else {
         let detail = "the key has no value: it was never written, was deleted, or has expired";
         return Err(Problem::new(Code::NotFound, detail));
     };
@@ -49,6 +55,7 @@ pub(super) async fn get(
         chosen_key(&key),
         pair.version,
         pair.expires,
+        pair.is_confirmed,
         pair.value,
     );
     Ok(([(WRITER_HEADER, pair.writer.to_string())], response).into_response())
@@ -62,13 +69,14 @@ pub(super) async fn watch(
 ) -> Result<Response, Problem> {
     let changes = api.node.watch(&key)?.after(last_event_id(&headers)?);
     let key = chosen_key(&key);
-    let records = changes.map_ok(move |change| {
-        describe(key, change, |pair| Record {
+    let updates = changes.map_ok(move |change| {
+        change_event(key, change, |pair| Record {
+            confirmed: pair.is_confirmed,
             writer: Some(pair.writer.to_string()),
             ..Record::written(key, pair.version, &pair.value, Some(pair.expires))
         })
     });
-    respond_with_events(&api, connection, records.boxed())
+    events::respond(&api, connection, updates.boxed())
 }
 
 pub(super) async fn put(
@@ -89,12 +97,11 @@ pub(super) async fn put(
 pub(super) async fn delete(
     State(api): State<Api>,
     KeyPath(key): KeyPath,
-    _: Query<NoParameters>,
+    Query(query): Query<QuorumQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     check_unconditional(&headers)?;
-    api.prepare_write().await?;
-    let stored = api.node.delete(&key).wait_for_all().await?;
+    let stored = api.write_with_quorum(api.node.delete(&key), query).await?;
     Ok(respond(&api, &key, &stored, false))
 }
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::api::types::{Problem, WriteQuery};
+use crate::api::types::{Problem, QuorumQuery, WriteQuery};
 use crate::api::{Api, extract};
 use crate::operations::kind::{HasLease, HasTtl};
-use crate::{DEFAULT_TTL, Put};
+use crate::{DEFAULT_TTL, Put, Stored};
 
 /// The largest k of any network.
 const MAX_QUORUM: usize = 32;
@@ -54,6 +54,16 @@ impl Api {
         Ok(options)
     }
 
+    /// Sends a write that has no choice of TTL.
+    pub(super) async fn write_with_quorum<K>(
+        &self,
+        put: Put<K>,
+        query: QuorumQuery,
+    ) -> Result<Stored, Problem> {
+        let options = self.write_options(&query.into(), DEFAULT_TTL).await?;
+        Ok(options.apply_quorum(put).await?)
+    }
+
     /// The options of a write, which is republished unless it has a TTL. `republished_ttl` is the
     /// default TTL of a republished write.
     pub(super) fn put_options(
@@ -78,7 +88,7 @@ impl Api {
             ttl,
             republish,
             quorum,
-            wait_for_all: true,
+            wait_for_all: query.wait_for_all,
         })
     }
 }

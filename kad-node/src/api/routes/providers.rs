@@ -6,18 +6,20 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, stream};
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
 use kad_core::{Key, Listing};
 
 use super::Reply;
 use super::events::{self, event};
+use super::options::quorum;
 use crate::api::Api;
-use crate::api::extract::{self, NoParameters, Path, Query, small_body};
+use crate::api::extract::{self, Path, Query, small_body};
 use crate::api::server::Connection;
 use crate::api::status::addresses;
 use crate::api::types::{
-    Problem, Provider, Providers, ProvidersQuery, Timestamp, Value, WriteQuery, Written,
+    Problem, Provider, Providers, ProvidersQuery, QuorumQuery, Timestamp, Value,
+    WatchProvidersQuery, WriteQuery, Written,
 };
 use crate::local_store::Slot;
 use crate::{AppNode, DEFAULT_TTL, Kind, NodeError, topic_key};
@@ -39,31 +41,33 @@ pub(super) async fn list(
 ) -> Reply<Providers> {
     let (key, _) = parse(&topic);
     let limit = extract::limit(query.limit)?;
-    Ok(Json(describe(
-        &api.node,
-        key,
-        api.node.providers().get(key).limit(limit).await?,
-        limit,
-    )))
+    let read = api.node.providers().get(key).limit(limit);
+    let providers = read.quorum(quorum(query.quorum)?).await?;
+    Ok(Json(describe(&api.node, key, providers)))
 }
 
 pub(super) async fn watch(
     State(api): State<Api>,
     Path(topic): Path<String>,
-    Query(query): Query<ProvidersQuery>,
+    Query(query): Query<WatchProvidersQuery>,
     connection: Connection,
 ) -> Result<Response, Problem> {
     let (key, _) = parse(&topic);
     let limit = extract::limit(query.limit)?;
     let lists = api.node.providers().watch(key).limit(limit);
+
     let node = api.node.clone();
-    events::respond(
-        &api,
-        connection,
-        lists
-            .map_ok(move |list| event("providers", &describe(&node, key, list, limit)))
-            .boxed(),
-    )
+    let mut is_failing = false;
+    let updates = lists.flat_map(move |list| {
+        let is_confirmed = list.as_ref().is_ok_and(|list| list.is_confirmed);
+        let mut updates = vec![list.map(|list| event("providers", &describe(&node, key, list)))];
+        if is_failing && is_confirmed {
+            updates.push(Ok(events::recovered()));
+        }
+        is_failing = !is_confirmed;
+        stream::iter(updates)
+    });
+    events::respond(&api, connection, updates.boxed())
 }
 
 pub(super) async fn add(
@@ -98,25 +102,18 @@ pub(super) async fn add(
 pub(super) async fn remove(
     State(api): State<Api>,
     Path(topic): Path<String>,
-    _: Query<NoParameters>,
+    Query(query): Query<QuorumQuery>,
 ) -> Reply<Written> {
-    let stored = api
-        .node
-        .providers()
-        .withdraw(parse(&topic).0)
-        .owner(api.signer())
-        .await?;
+    let (key, _) = parse(&topic);
+    let withdrawal = api.node.providers().withdraw(key).owner(api.signer());
+    let stored = api.write_with_quorum(withdrawal, query).await?;
     Ok(Json(api.written(&stored, api.signer().node_id(), false)))
 }
 
-fn describe(
-    node: &AppNode,
-    key: Key,
-    providers: Listing<crate::Provider>,
-    limit: usize,
-) -> Providers {
-    let complete = providers.is_complete && providers.len() <= limit;
-    let providers = providers.into_iter().take(limit).map(|provider| Provider {
+fn describe(node: &AppNode, key: Key, providers: Listing<crate::Provider>) -> Providers {
+    let complete = providers.is_complete;
+    let confirmed = providers.is_confirmed;
+    let providers = providers.into_iter().map(|provider| Provider {
         id: provider.id.to_string(),
         name: node
             .members()
@@ -130,5 +127,6 @@ fn describe(
         key: key.to_string(),
         providers: providers.collect(),
         complete,
+        confirmed,
     }
 }

@@ -5,6 +5,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
+use axum::response::sse::Event;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::future::ready;
@@ -14,26 +15,30 @@ use kad_core::record::{MAX_RECORD, MAX_SIGNED_VALUE, RawRecord, Slot};
 use kad_core::{Key, Kind, NodeId, RecordError, UnixTime};
 
 use super::events::{self, event};
+use super::options::quorum;
 use super::{ATTACHMENT, Reply};
 use crate::api::Api;
 use crate::api::content::is_unmodified;
-use crate::api::extract::{NoParameters, Query, RecordPath, Target, header, parse, small_body};
+use crate::api::extract::{Query, RecordPath, Target, header, parse, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{
-    Code, EXPIRES_HEADER, KEY_HEADER, Problem, Record, Timestamp, Value, WriteQuery, Written,
+    CONFIRMED_HEADER, Code, EXPIRES_HEADER, KEY_HEADER, Problem, QuorumQuery, ReadQuery, Record,
+    Timestamp, Value, WriteQuery, Written,
 };
 use crate::files::Name;
 use crate::files::pins::{PinError, Version};
 use crate::members::NameOrId;
-use crate::{Change, DEFAULT_TTL, NodeError};
+use crate::{Change, NodeError};
 
 pub(super) async fn get(
     State(api): State<Api>,
     RecordPath(target): RecordPath<Target>,
+    Query(query): Query<ReadQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
-    let record = match api.node.signed().get_by_key(key).await? {
+    let read = api.node.signed().get_by_key(key);
+    let record = match read.quorum(quorum(query.quorum)?).await? {
         Some(Change::Written(record)) => record,
         Some(Change::Deleted { version }) => {
             let problem = Problem::new(
@@ -42,7 +47,7 @@ pub(super) async fn get(
             );
             return Ok(([(ETAG, etag(version))], problem).into_response());
         }
-        Some(Change::Expired { .. }) | None => {
+        Some(Change::Expired { .. } | Change::Recovered) | None => {
             return Err(Problem::new(
                 Code::NotFound,
                 "the record was not found: it was never written, or has expired",
@@ -54,6 +59,7 @@ pub(super) async fn get(
         key,
         record.version,
         record.expires,
+        record.is_confirmed,
         record.value,
     ))
 }
@@ -64,20 +70,22 @@ pub(super) fn respond_with_value(
     key: Key,
     version: u64,
     expires: UnixTime,
+    is_confirmed: bool,
     value: Bytes,
 ) -> Response {
     let caching = [
         (ETAG, etag(version)),
         (CACHE_CONTROL, "no-cache".to_owned()),
     ];
+    let confirmed = [(CONFIRMED_HEADER, is_confirmed.to_string())];
     if is_unmodified(headers, &etag(version)) {
-        return (StatusCode::NOT_MODIFIED, caching).into_response();
+        return (StatusCode::NOT_MODIFIED, caching, confirmed).into_response();
     }
     let details = [
         (KEY_HEADER, key.to_string()),
         (EXPIRES_HEADER, Timestamp(expires).to_string()),
     ];
-    (caching, details, ATTACHMENT, value).into_response()
+    (caching, confirmed, details, ATTACHMENT, value).into_response()
 }
 
 pub(super) async fn watch(
@@ -90,17 +98,19 @@ pub(super) async fn watch(
     let after = last_event_id(&headers)?;
     let changes = api.node.signed().watch_by_key(key).after(after);
     let changes = changes.map_ok(move |change| {
-        describe(key, change, |record| {
-            Record::written(key, record.version, &record.value, Some(record.expires))
+        change_event(key, change, |record| Record {
+            confirmed: record.is_confirmed,
+            ..Record::written(key, record.version, &record.value, Some(record.expires))
         })
     });
-    let records = match &target {
+    let updates = match &target {
         Target::Name(name) if api.node.is_member() => {
-            stream::select(changes, versions(&api, name, key, after)?).boxed()
+            let versions = versions(&api, name, key, after)?;
+            stream::select(changes, versions.map_ok(record_event)).boxed()
         }
         _ => changes.boxed(),
     };
-    respond_with_events(&api, connection, records)
+    events::respond(&api, connection, updates)
 }
 
 /// The version after which a watch begins.
@@ -111,23 +121,18 @@ pub(super) fn last_event_id(headers: &HeaderMap) -> Result<u64, Problem> {
     )
 }
 
-/// Sends each version as the event `record`, whose id is the version.
-pub(super) fn respond_with_events(
-    api: &Api,
-    connection: Connection,
-    records: BoxStream<'static, Result<Record, NodeError>>,
-) -> Result<Response, Problem> {
-    let events = records.map_ok(|record| event("record", &record).id(record.version.to_string()));
-    events::respond(api, connection, events.boxed())
+/// The event `record`, whose id is the version.
+fn record_event(record: Record) -> Event {
+    event("record", &record).id(record.version.to_string())
 }
 
-/// A change of the record under `key`. `written` describes a value.
-pub(super) fn describe<T>(
+/// The event for a change of the record under `key`. `written` describes a value.
+pub(super) fn change_event<T>(
     key: Key,
     change: Change<T>,
     written: impl FnOnce(T) -> Record,
-) -> Record {
-    match change {
+) -> Event {
+    let record = match change {
         Change::Written(value) => written(value),
         Change::Deleted { version } => Record {
             deleted: true,
@@ -137,7 +142,9 @@ pub(super) fn describe<T>(
             expired: true,
             ..Record::written(key, version, &[], None)
         },
-    }
+        Change::Recovered => return events::recovered(),
+    };
+    record_event(record)
 }
 
 impl Record {
@@ -147,6 +154,7 @@ impl Record {
             version,
             deleted: false,
             expired: false,
+            confirmed: true,
             writer: None,
             value: Value::new(value),
             expires: expires.map(Timestamp),
@@ -192,10 +200,10 @@ pub(super) async fn put(
 pub(super) async fn delete(
     State(api): State<Api>,
     RecordPath(name): RecordPath<Name>,
-    _: Query<NoParameters>,
+    Query(query): Query<QuorumQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    write(&api, &name, None, &WriteQuery::default(), &headers).await
+    write(&api, &name, None, &query.into(), &headers).await
 }
 
 async fn write(
@@ -260,7 +268,7 @@ async fn write(
 
 pub(super) async fn put_signed(
     State(api): State<Api>,
-    _: Query<NoParameters>,
+    Query(query): Query<QuorumQuery>,
     body: Body,
 ) -> Reply<Written> {
     let bytes = small_body(body, MAX_RECORD).await?;
@@ -271,10 +279,8 @@ pub(super) async fn put_signed(
     let signer = record
         .author()
         .ok_or(NodeError::Record(RecordError::BadSignature))?;
-    let options = api
-        .write_options(&WriteQuery::default(), DEFAULT_TTL)
-        .await?;
-    let stored = options.apply_quorum(api.node.put_record(record)).await?;
+    let put = api.node.put_record(record);
+    let stored = api.write_with_quorum(put, query).await?;
     Ok(Json(api.written(
         &stored,
         NodeId::from_public_key(&signer),

@@ -18,6 +18,43 @@ pub(crate) struct WriteQuery {
     /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
     pub(crate) quorum: Option<u8>,
+    /// Whether to wait for the answers of the whole replica set. Default false: the write finishes
+    /// in the background.
+    pub(crate) wait_for_all: bool,
+}
+
+/// The parameters of a write without a choice of TTL: a deletion, a withdrawal, or a record that
+/// the client has signed.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct QuorumQuery {
+    /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
+    #[cfg_attr(test, param(minimum = 1, maximum = 32))]
+    pub(crate) quorum: Option<u8>,
+    /// Whether to wait for the answers of the whole replica set. Default false: the write finishes
+    /// in the background.
+    pub(crate) wait_for_all: bool,
+}
+
+impl From<QuorumQuery> for WriteQuery {
+    fn from(query: QuorumQuery) -> Self {
+        Self {
+            quorum: query.quorum,
+            wait_for_all: query.wait_for_all,
+            ..Self::default()
+        }
+    }
+}
+
+/// The parameters for reading a key-value pair or a signed record.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ReadQuery {
+    /// The answers that confirm the read, 1 to 32. Default: enough to overlap with a write.
+    #[cfg_attr(test, param(minimum = 1, maximum = 32))]
+    pub(crate) quorum: Option<u8>,
 }
 
 /// A key-value pair, a record, an announcement or a deletion that has its replicas.
@@ -57,6 +94,8 @@ pub(crate) struct Record {
     pub(crate) deleted: bool,
     /// Whether this version has expired.
     pub(crate) expired: bool,
+    /// Whether a read quorum has answered. If not, a newer version may exist.
+    pub(crate) confirmed: bool,
     /// The id of the node that has written the value of a pair.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) writer: Option<String>,
@@ -103,6 +142,19 @@ pub(crate) struct ProvidersQuery {
     /// The most providers, 1 to 1000; of more providers, a random choice. Default 100.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub(crate) limit: Option<u16>,
+    /// The answers that confirm the read, 1 to 32. Default: enough to overlap with a write.
+    #[cfg_attr(test, param(minimum = 1, maximum = 32))]
+    pub(crate) quorum: Option<u8>,
+}
+
+/// The parameters for watching providers.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct WatchProvidersQuery {
+    /// The most providers, 1 to 1000; of more providers, a random but stable choice. Default 100.
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
+    pub(crate) limit: Option<u16>,
 }
 
 /// The providers of a key or a topic.
@@ -116,6 +168,8 @@ pub(crate) struct Providers {
     /// Whether these are all providers. False if there may be more than `limit`, if the holders have
     /// refused providers for lack of space, or if too few holders have answered.
     pub(crate) complete: bool,
+    /// Whether a read quorum has answered. If not, providers may be missing or outdated.
+    pub(crate) confirmed: bool,
 }
 
 /// A node that has announced a key or a topic.

@@ -14,7 +14,7 @@ use tokio_util::io::StreamReader;
 use super::{Client, MAX_RESPONSE, decode};
 use crate::api::types::{Code, Problem};
 use crate::cli::failure::Failure;
-use crate::cli::output::warn;
+use crate::cli::output::{eprint_line, warn};
 
 /// The pause before each attempt to reach a node that has stopped.
 pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
@@ -64,7 +64,7 @@ impl Events {
     }
 
     /// The next event with this name; `None` once the node has stopped. Warns of the first problem
-    /// until then.
+    /// until then, and reports a recovery.
     pub(crate) async fn next<T: DeserializeOwned>(
         &mut self,
         wanted: &str,
@@ -81,6 +81,10 @@ impl Events {
                         decode::<Problem>(json.as_bytes())?
                     ));
                     has_warned = true;
+                }
+                Some(("data", _)) if name == "recovered" => {
+                    eprint_line("the watch has recovered");
+                    has_warned = false;
                 }
                 _ => {}
             }

@@ -305,18 +305,14 @@ mod tests {
             needed: 2,
         });
         assert_eq!(few.status, EXIT_FAILURE);
-        for remedy in [
-            "--max-storage",
-            "kad-node admin forget ID",
-            "--min-replicas 1",
-        ] {
+        for remedy in ["--max-storage", "kad-node admin forget ID", "--quorum 1"] {
             assert!(few.to_string().contains(remedy), "{few:?}");
         }
         let lines: Vec<String> = few.lines();
         assert!(lines[0].starts_with("error: too few replicas"), "{lines:?}");
         assert_eq!(
             lines[3..],
-            ["hint: or accept fewer replicas with --min-replicas 1"]
+            ["hint: or accept fewer replicas with --quorum 1"]
         );
     }
 }

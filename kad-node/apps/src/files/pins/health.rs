@@ -21,7 +21,8 @@ const QUICK_PINS: Duration = Duration::from_secs(1);
 const MAX_NAMED: usize = 5;
 
 /// A reason why the pins of a node are not healthy; see
-/// [`Problem::downcast_ref`](kad_dht::diagnostics::HealthProblem::downcast_ref). A file has at most one of these problems.
+/// [`HealthProblem::downcast_ref`](kad_dht::diagnostics::HealthProblem::downcast_ref). A file has
+/// at most one of these problems.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PinProblem {

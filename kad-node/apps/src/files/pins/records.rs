@@ -3,6 +3,7 @@
 //! The pins of a name's owner are the truth, and its record follows them, also after a crash. A
 //! follower pins each version that it finds, and serves the newest version that it has completely.
 
+use futures::future::ready;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::record::Slot;
 use kad_core::{ErrorChain, Key, Kind, QueryError, UnixTime};
@@ -66,7 +67,7 @@ impl Names<'_> {
         }
         match node.signed().get_by_key(self.record_key(name)).await {
             Ok(Some(Change::Written(record))) => Ok(Some((record.version, file_of(&record.value)))),
-            Ok(Some(change)) => Ok(Some((change.version(), None))),
+            Ok(Some(change)) => Ok(change.version().map(|version| (version, None))),
             Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -283,8 +284,9 @@ impl Names<'_> {
                 version: record.version,
                 key: file_of(&record.value)?,
             }),
-            Change::Deleted { .. } | Change::Expired { .. } => None,
+            _ => None,
         };
+        let changes = changes.try_filter(|change| ready(*change != Change::Recovered));
         Ok(changes.map_ok(version).boxed())
     }
 

@@ -122,7 +122,8 @@ impl Pins<'_> {
     ///
     /// The handle needs the [authority](Self::authority). Only removals within the
     /// [undo period](crate::Apps::undo_period) are undone. The call does not wait for the files:
-    /// [`Diagnostics::health`](kad_dht::diagnostics::Diagnostics::health) reports any that are lost.
+    /// [`Diagnostics::health`](kad_dht::diagnostics::Diagnostics::health) reports any that are
+    /// lost.
     ///
     /// # Errors
     /// [`PinError::NotRevoked`], [`PinError::UnknownTime`], [`PinError::OtherOwner`] without the

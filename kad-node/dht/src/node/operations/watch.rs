@@ -64,7 +64,8 @@ impl<T> Watch<T> {
     /// returns the item.
     ///
     /// # Errors
-    /// The error of a failed read. The watch continues with the next call.
+    /// The error of a failed read. The watch continues, and reports its next successful read with
+    /// [`Change::Recovered`], or with the list again.
     pub async fn next(&mut self) -> Option<Result<T, NodeError>> {
         self.0.running().next().await
     }

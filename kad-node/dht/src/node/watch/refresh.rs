@@ -12,7 +12,8 @@ use kad_core::limits::Source;
 use kad_core::record::Slot;
 use kad_core::{Contact, Event, Key, Kind, NodeId, Read};
 use kad_net::quic::NodeAddress;
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::subscriptions::Subscription;
@@ -71,12 +72,13 @@ impl Refresher {
         }
     }
 
-    pub(super) async fn run(mut self, errors: mpsc::Sender<NodeError>) -> Infallible {
+    pub(super) async fn run(mut self) -> Infallible {
         let mut backoff = Backoff::new(MIN_INTERVAL, MAX_INTERVAL);
         let mut most_holders = 0;
         let mut complete_at = Instant::now();
         loop {
             let events = self.node.events();
+            let isolated = isolated(self.node.events());
             let result = self.refresh().await;
             let refreshed = Instant::now();
             let mut pause = backoff.next_delay();
@@ -85,8 +87,10 @@ impl Refresher {
                 .min(self.wanted_remote())
                 .max(self.remote.len());
             if let Err(error) = result {
-                // The consumer may not have taken the previous error.
-                let _ = errors.try_send(error);
+                self.view.send_modify(|view| {
+                    view.failure = Some(error);
+                    view.failures += 1;
+                });
                 pause = pause.min(RETRY_INTERVAL);
                 interval = pause;
             } else if self.remote.is_empty() && !self.is_holder() {
@@ -114,11 +118,12 @@ impl Refresher {
             // A faulty holder must not cause one refresh after another, so the whole pause applies
             // while any holder is left.
             sleep_until(refreshed + pause.min(RETRY_INTERVAL)).await;
-            let _ = timeout_at(
-                refreshed + pause,
-                join_all(self.remote.iter_mut().map(Subscription::ended)),
-            )
-            .await;
+            let all_ended = join_all(self.remote.iter_mut().map(Subscription::ended));
+            tokio::select! {
+                biased;
+                _ = timeout_at(refreshed + pause, all_ended) => {}
+                () = isolated => {}
+            }
         }
     }
 
@@ -221,6 +226,7 @@ impl Refresher {
         };
         self.view.send_modify(|view| {
             view.read = Some(read);
+            view.failure = None;
             view.is_complete = is_complete;
             for record in &records {
                 view.merge(record, None, self.node.now());
@@ -255,10 +261,11 @@ impl Refresher {
         }
     }
 
-    /// Waits until a subscription ends, the node joins again, or a missing holder may have
-    /// appeared.
+    /// Waits until a subscription ends, its holder leaves the routing table, the node is isolated
+    /// or joins again, or a missing holder may have appeared.
     async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<NodeAddress>>) {
         let lacks_holders = self.remote.len() < self.wanted_remote() && self.is_network_small();
+        let holders = Vec::from_iter(self.remote.iter().map(|remote| remote.holder));
         let subscriptions = self.remote.iter_mut().chain(&mut self.local);
         let mut ended: FuturesUnordered<_> = subscriptions.map(Subscription::ended).collect();
         loop {
@@ -268,12 +275,23 @@ impl Refresher {
                     return;
                 }
                 event = events.recv() => match event {
-                    Ok(Event::Joined { .. }) => return,
+                    Ok(Event::Joined { .. } | Event::Isolated) => return,
+                    Ok(Event::ContactRemoved(id)) if holders.contains(&id) => return,
                     Ok(Event::ContactAdded(_)) | Err(_) if lacks_holders => return,
                     // The channel stays open while this task has the node.
                     _ => {}
                 },
             }
+        }
+    }
+}
+
+/// Waits until the node has lost all its contacts.
+async fn isolated(mut events: broadcast::Receiver<Event<NodeAddress>>) {
+    loop {
+        let event = events.recv().await;
+        if matches!(event, Ok(Event::Isolated) | Err(RecvError::Closed)) {
+            return;
         }
     }
 }

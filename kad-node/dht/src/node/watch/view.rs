@@ -10,6 +10,8 @@ use kad_core::outcome::QueryStats;
 use kad_core::record::precedence;
 use kad_core::{Key, Kind, NodeId, Record, Subkey, UnixTime};
 
+use crate::NodeError;
+
 /// Subkeys that one holder may add to a view: four times what it stores by default.
 const MAX_PER_HOLDER: usize = 1024;
 
@@ -32,6 +34,10 @@ pub(super) struct View {
     pub(super) read: Option<(usize, QueryStats)>,
     /// Whether the latest read was complete, and no record was missed since.
     pub(super) is_complete: bool,
+    /// The error of the latest read, if it has failed.
+    pub(super) failure: Option<NodeError>,
+    /// The number of failed reads so far.
+    pub(super) failures: u64,
     has_warned: bool,
 }
 
@@ -45,6 +51,8 @@ impl View {
             revision: 0,
             read: None,
             is_complete: false,
+            failure: None,
+            failures: 0,
             has_warned: false,
         }
     }
