@@ -20,6 +20,6 @@ pub(crate) mod stats;
 pub(crate) mod time;
 
 pub use self::config::{MAX_REPUBLISHED_REGIONS, QUERY_TIMEOUT, RequestTimeouts, Tuning};
-pub use self::input::{DueRecord, Leased, MAX_BULK, MAX_SEEDS, UnreadValue};
-pub use self::output::{Due, Origin, Outcome};
+pub use self::input::{Approval, DueRecord, Leased, MAX_BULK, MAX_SEEDS, UnreadValue};
+pub use self::output::{Check, Due, Origin, Outcome};
 pub use self::stats::Refused;

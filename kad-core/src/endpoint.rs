@@ -51,8 +51,7 @@
 //! | file | content |
 //! |---|---|
 //! | `config.rs`, `output.rs` | the settings; what the driver receives |
-//! | `put.rs` | the steps of a put, and when it succeeds |
-//! | `key_value.rs`, `watch.rs` | the next version of a key-value pair; what a watch reports |
+//! | `watch.rs` | what a watch reports |
 //! | `packet.rs` | the bytes of a datagram |
 //! | `requester.rs`, `pages.rs` | own requests: retransmission; splitting into pages |
 //! | `responder.rs`, `fit.rs` | requests of peers: address validation and duplicates; shortening of responses |
@@ -60,12 +59,10 @@
 
 mod config;
 mod fit;
-mod key_value;
 mod output;
 mod packet;
 mod pages;
 mod peers;
-mod put;
 mod recent;
 mod requester;
 mod responder;
@@ -76,20 +73,18 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::slice;
+
+use bytes::Bytes;
 
 pub use self::config::{Config, ConfigBuilder, ConfigError};
-use self::key_value::PairWrite;
 use self::output::Outputs;
 pub use self::output::{Event, Output};
 use self::packet::{Packet, Secret};
-use self::put::{Put, Step};
-pub use self::put::{PutError, PutOptions, Stored};
 use self::requester::Requester;
 use self::responder::Responder;
 use self::watch::{MAX_WATCHES, Watch};
-use crate::limits::source::Source;
-use crate::limits::write_limits::{WRITER_BURST, WriteLimits};
+use crate::operation::{Draft, Writer};
+pub use crate::operation::{PutError, PutErrorKind, PutOptions};
 use crate::protocol::message::Failure;
 use crate::query::outcome::{self, Finished};
 use crate::record::{Slot, chosen_key};
@@ -97,7 +92,7 @@ use crate::wire::EncodeAddress;
 use crate::{
     Access, BanTarget, Command, Contact, Duration, Event as RawEvent, Input, Instant, Kademlia,
     Key, Keypair, Kind, Listing, NodeId, Now, Outbox, Output as RawOutput, QueryError, QueryId,
-    Read, Record, RecordStore, Rules, TooManyBans, Verdict,
+    Record, RecordError, RecordStore, Rules, StoreOp, StoreReply, TooManyBans,
 };
 
 /// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in
@@ -150,33 +145,15 @@ pub struct Endpoint<A, S> {
     outbox: Outbox<A>,
     /// When the core needs its next timeout.
     deadline: Instant,
-    keypair: Keypair,
+    keypair: Arc<Keypair>,
+    writer: Writer,
     config: Config,
     store: S,
     requester: Requester<A>,
     responder: Responder<A>,
-    /// The running puts by the query of their current step.
-    puts: BTreeMap<QueryId, (PutInfo, Put<A>)>,
-    /// The writes of key-value pairs by the query of their read.
-    pair_writes: BTreeMap<QueryId, PairWrite>,
-    write_limits: WriteLimits,
     /// The watches by the query of their first read.
     watches: BTreeMap<QueryId, Watch>,
     outputs: Outputs<A>,
-}
-
-/// What an endpoint needs to end a put.
-#[derive(Debug, Clone, Copy)]
-struct PutInfo {
-    /// The id that the application knows.
-    id: QueryId,
-    slot: Slot,
-    /// Whether the put leases its record.
-    republishes: bool,
-    /// Whether a failure ends the lease, which no successful put has asked for.
-    ends_lease_on_failure: bool,
-    /// Whether a success ends the lease of an earlier version.
-    ends_lease_on_success: bool,
 }
 
 impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
@@ -193,12 +170,10 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
             deadline: now.monotonic,
             requester: Requester::new(keypair.clone(), config.clone(), secret.clone()),
             responder: Responder::new(keypair.clone(), config.clone(), secret),
-            puts: BTreeMap::new(),
-            pair_writes: BTreeMap::new(),
-            write_limits: WriteLimits::new(WRITER_BURST, config.core.tuning.rewrite_interval),
             watches: BTreeMap::new(),
             outputs: Outputs::new(),
-            keypair,
+            writer: Writer::new(config.rules().clone(), [keypair.clone()]),
+            keypair: Arc::new(keypair),
             config,
             store,
         }
@@ -228,7 +203,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     ///
     /// The key of a key-value pair or a typed record is the [`chosen_key`] of its bytes.
     pub fn get(&mut self, now: Now, key: Key, kind: Kind) -> QueryId {
-        self.query(now, self.read_command(key, kind))
+        self.query(now, Command::get(key, kind))
     }
 
     /// Reads the records of one kind under a key now, and again at an interval of at least 1 s,
@@ -247,7 +222,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         if self.watches.len() >= MAX_WATCHES {
             return Err(QueryError::TooMany);
         }
-        let id = self.start(now, self.read_command(key, kind));
+        let id = self.start(now, Command::get(key, kind));
         self.watches.insert(id, Watch::new(key, kind, interval, id));
         self.advance(now);
         Ok(id)
@@ -255,28 +230,13 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
 
     /// Stores a value under a key of 1 to 1,024 bytes. Ends in [`Event::Put`].
     ///
-    /// Any node may write any key, and the last write wins. The value ends after `ttl`. Without a
-    /// `ttl`, this node republishes it until it sees a version of another writer.
-    ///
-    /// A hostile writer may have used the greatest version that the holders accept. Writes then fail
-    /// for a second, and for as long as this node's clock is behind that of the holders; write again.
+    /// Any node may write any key, and the last write wins. Without a [TTL](PutOptions::ttl()),
+    /// this node republishes the value until it sees a version of another writer.
     ///
     /// The key and the value may together exceed [`max_value`](ConfigBuilder::max_value) by 55
     /// bytes.
-    ///
-    /// # Errors
-    /// [`PutError::Record`], [`PutError::RateLimited`] or [`PutError::InProgress`]. Nothing is stored
-    /// then, and no event follows.
-    pub fn put_pair(
-        &mut self,
-        now: Now,
-        key: &[u8],
-        value: &[u8],
-        ttl: Option<Duration>,
-    ) -> Result<QueryId, PutError> {
-        let key = key.to_vec();
-        let value = Some(value.to_vec());
-        self.write_pair(now, PairWrite { key, value, ttl })
+    pub fn put_pair(&mut self, now: Now, key: &[u8], value: &[u8], options: PutOptions) -> QueryId {
+        self.write(now, self.pair(key, Some(value)), options)
     }
 
     /// Reads a key-value pair: [`get`](Self::get) with the [`chosen_key`] of `key`. The
@@ -286,55 +246,44 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     }
 
     /// Deletes a key-value pair, whichever node has written it. Ends in [`Event::Put`].
-    ///
-    /// # Errors
-    /// As for [`put_pair`](Self::put_pair).
-    pub fn delete_pair(&mut self, now: Now, key: &[u8]) -> Result<QueryId, PutError> {
-        let key = key.to_vec();
-        self.write_pair(
-            now,
-            PairWrite {
-                key,
-                value: None,
-                ttl: None,
-            },
-        )
+    pub fn delete_pair(&mut self, now: Now, key: &[u8], options: PutOptions) -> QueryId {
+        self.write(now, self.pair(key, None), options)
     }
 
-    /// Stores a record at the k nodes closest to its key. Ends in [`Event::Put`] when all have
-    /// answered or failed.
-    ///
-    /// Create the record with the [`rules`](Self::rules) of this endpoint. To update a signed
-    /// record, [`get`](Self::get) it, sign its [`next_version`](crate::record::next_version), and
-    /// set [`PutOptions::expected`].
+    /// Writes a [`Draft`] or a finished [`Record`] of any kind. Ends in [`Event::Put`] once a
+    /// [quorum](crate::quorum) has acknowledged it, and continues in the background.
     ///
     /// # Errors
-    /// [`PutError::Record`], [`PutError::TtlTooShort`], [`PutError::NotRepublishable`],
-    /// [`PutError::NotASuccessor`] or [`PutError::RateLimited`]. Nothing is stored then, and no event follows.
+    /// If a finished record breaks the [`rules`](Self::rules) of this endpoint. Nothing is stored
+    /// then, and no event follows.
     pub fn put(
         &mut self,
         now: Now,
-        record: Record,
+        draft: impl Into<Draft>,
         options: PutOptions,
-    ) -> Result<QueryId, PutError> {
-        let (put, command) = Put::start(record, options, &self.keypair, self.rules(), now.unix)?;
-        self.check_rate(put.slot(), now)?;
-        let query = self.start(now, command);
-        self.add_put(query, query, put);
-        self.advance(now);
-        Ok(query)
+    ) -> Result<QueryId, RecordError> {
+        let draft = draft.into();
+        if let Draft::Record(record) = &draft {
+            Record::verify(record.as_raw().clone(), self.rules(), now.unix)?;
+        }
+        Ok(self.write(now, draft, options))
+    }
+
+    /// Stops republishing a record, which stays until it expires. Returns false if the store has
+    /// failed.
+    #[must_use]
+    pub fn end_lease(&mut self, now: Now, slot: Slot) -> bool {
+        matches!(
+            self.execute(now, StoreOp::EndLease { slot }),
+            StoreReply::LeaseEnded
+        )
     }
 
     /// Ends a running query or a watch without an event. A cancelled put may have stored or leased
     /// its record. A query that has already ended keeps its event.
     pub fn cancel(&mut self, now: Now, query: QueryId) {
-        self.pair_writes.remove(&query);
-        let put = self
-            .puts
-            .extract_if(.., |_, (info, _)| info.id == query)
-            .next();
         let read = self.watches.remove(&query).and_then(|watch| watch.read);
-        let query = put.map(|(step, _)| step).or(read).unwrap_or(query);
+        let query = read.unwrap_or(query);
         self.handle(now, Input::Cancel { query });
     }
 
@@ -465,20 +414,9 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         &self.store
     }
 
-    /// The store, for example to [end a lease](RecordStore::end_lease).
+    /// The store, for changes.
     pub const fn store_mut(&mut self) -> &mut S {
         &mut self.store
-    }
-
-    fn read_command(&self, key: Key, kind: Kind) -> Command<A> {
-        let read = match kind {
-            Kind::Immutable => Read::First,
-            Kind::Provider => Read::Providers(usize::MAX),
-            Kind::Signed | Kind::KeyValue | Kind::Application(_) => {
-                Read::Quorum(self.config.core.read_quorum())
-            }
-        };
-        Command::FindValue { key, kind, read }
     }
 
     fn read_due_watches(&mut self, now: Now) {
@@ -486,60 +424,36 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
             .watches
             .extract_if(.., |_, watch| watch.due <= now.monotonic);
         for (id, mut watch) in Vec::from_iter(due) {
-            watch.read = Some(self.start(now, self.read_command(watch.key, watch.kind)));
+            watch.read = Some(self.start(now, Command::get(watch.key, watch.kind)));
             watch.due = Instant::MAX;
             self.watches.insert(id, watch);
         }
         self.advance(now);
     }
 
-    fn write_pair(&mut self, now: Now, write: PairWrite) -> Result<QueryId, PutError> {
-        // A trial finds invalid arguments before the read.
-        let (trial, _) = write.start::<A>(None, &self.keypair, self.rules(), now.unix)?;
-        let slot = trial.slot();
-        // Two writes that read the same version would sign the same successor.
-        let is_reading = self
-            .pair_writes
-            .values()
-            .any(|running| running.key == write.key);
-        if is_reading || self.puts.values().any(|(info, _)| info.slot == slot) {
-            return Err(PutError::InProgress);
+    fn pair(&self, key: &[u8], value: Option<&[u8]>) -> Draft {
+        Draft::Pair {
+            writer: Arc::clone(&self.keypair),
+            key: Bytes::copy_from_slice(key),
+            value: value.map(Bytes::copy_from_slice),
         }
-        self.check_rate(slot, now)?;
-        let query = self.start(now, self.read_command(slot.key, slot.kind));
-        self.pair_writes.insert(query, write);
-        self.advance(now);
-        Ok(query)
     }
 
-    /// Counts a version of a record, unless holders would refuse it for its rate.
-    fn check_rate(&mut self, slot: Slot, now: Now) -> Result<(), PutError> {
-        if slot.kind == Kind::Immutable {
-            return Ok(());
-        }
-        if self
-            .write_limits
-            .available(&slot, Source::UNKNOWN, now.monotonic)
-            == 0
-        {
-            return Err(PutError::RateLimited);
-        }
-        self.write_limits
-            .record(slot, Source::UNKNOWN, now.monotonic);
-        Ok(())
+    fn write(&mut self, now: Now, draft: Draft, options: PutOptions) -> QueryId {
+        let writer = self.writer.clone();
+        self.query(
+            now,
+            Command::Put {
+                draft,
+                options,
+                writer,
+            },
+        )
     }
 
-    /// Adds a put whose first `step` has started, but has not reached the store yet.
-    fn add_put(&mut self, id: QueryId, step: QueryId, put: Put<A>) {
-        let slot = put.slot();
-        let info = PutInfo {
-            id,
-            slot,
-            republishes: put.republishes(),
-            ends_lease_on_failure: put.republishes() && !self.store.is_leased(&slot),
-            ends_lease_on_success: !put.republishes() && slot.kind == Kind::KeyValue,
-        };
-        self.puts.insert(step, (info, put));
+    fn execute(&mut self, now: Now, op: StoreOp) -> StoreReply {
+        self.store
+            .execute(op, &self.writer.signers, &self.writer.rules, now.unix)
     }
 
     /// Starts a query, whose outputs wait for [`advance`](Self::advance).
@@ -582,12 +496,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
                         .respond(now, reply_to, response, &mut self.outputs);
                 }
                 RawOutput::Store { id, op } => {
-                    let reply = self.store.execute(
-                        op,
-                        slice::from_ref(&self.keypair),
-                        self.config.rules(),
-                        now.unix,
-                    );
+                    let reply = self.execute(now, op);
                     self.core
                         .handle(now, Input::Store { id, reply }, &mut self.outbox);
                 }
@@ -600,9 +509,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     fn on_event(&mut self, now: Now, event: RawEvent<A>) {
         let event = match event {
             RawEvent::Found(read) => return self.on_read(now, read),
-            RawEvent::Stored(write) if let Some((info, put)) = self.puts.remove(&write.query) => {
-                return self.continue_put(now, info, put.on_written(write.result));
-            }
+            RawEvent::Written(put) => Event::Put(put.query, put.result),
             RawEvent::Closest(lookup) => {
                 Event::Closest(lookup.query, lookup.result.map(|closest| closest.0))
             }
@@ -621,35 +528,34 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     }
 
     fn on_read(&mut self, now: Now, Finished { query, result, .. }: Finished<outcome::Found<A>>) {
-        if let Some((info, put)) = self.puts.remove(&query) {
-            return self.continue_put(now, info, put.on_read(result));
-        }
-        if let Some(write) = self.pair_writes.remove(&query) {
-            return self.continue_pair_write(now, query, &write, result);
-        }
         let mut watches = self.watches.iter_mut();
         let Some((&id, watch)) = watches.find(|(_, watch)| watch.read == Some(query)) else {
             let listing = result.map(|found| {
+                let is_confirmed = found.is_confirmed();
                 let mut items = found.records;
                 items.retain(|record| record.kind() != Kind::KeyValue || record.is_live(now.unix));
                 let is_complete = found.is_complete;
                 Listing {
                     items,
                     is_complete,
-                    is_confirmed: true,
+                    is_confirmed,
                 }
             });
             return self.outputs.emit(Event::Got(query, listing));
         };
         watch.schedule(now.monotonic);
+        if result.is_err() {
+            watch.on_error();
+        }
         let change = result.map(|found| {
+            let is_confirmed = found.is_confirmed();
             let items = [found.records, found.withdrawals].concat();
             let is_complete = found.is_complete;
             watch.update(
                 Listing {
                     items,
                     is_complete,
-                    is_confirmed: true,
+                    is_confirmed,
                 },
                 now.unix,
             )
@@ -657,57 +563,5 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         if let Some(change) = change.transpose() {
             self.outputs.emit(Event::Changed(id, change));
         }
-    }
-
-    fn continue_pair_write(
-        &mut self,
-        now: Now,
-        id: QueryId,
-        write: &PairWrite,
-        read: Result<outcome::Found<A>, QueryError>,
-    ) {
-        let started = read.map_err(PutError::from).and_then(|found| {
-            write.start(found.records.first(), &self.keypair, self.rules(), now.unix)
-        });
-        match started {
-            Ok((put, command)) => {
-                let step = self.start(now, command);
-                self.add_put(id, step, put);
-            }
-            Err(error) => self.outputs.emit(Event::Put(id, Err(error))),
-        }
-    }
-
-    fn continue_put(&mut self, now: Now, info: PutInfo, step: Result<Step<A>, PutError>) {
-        let mut result = match step {
-            Ok(Step::Query(put, command)) => {
-                let query = self.start(now, command);
-                self.puts.insert(query, (info, *put));
-                return;
-            }
-            Ok(Step::Done(stored)) => Ok(stored),
-            Err(error) => Err(error),
-        };
-        let mut ends_lease = if result.is_ok() {
-            info.ends_lease_on_success
-        } else {
-            info.ends_lease_on_failure
-        };
-        // Overlapping puts share one lease, which ends only if all of them fail.
-        for (other, _) in self.puts.values_mut() {
-            if !(info.republishes && other.republishes && other.slot == info.slot) {
-                continue;
-            }
-            if result.is_ok() {
-                other.ends_lease_on_failure = false;
-            } else if info.ends_lease_on_failure {
-                other.ends_lease_on_failure = true;
-                ends_lease = false;
-            }
-        }
-        if ends_lease && !self.store.end_lease(&info.slot) {
-            result = result.and(Err(PutError::NotLeased(Verdict::Failed)));
-        }
-        self.outputs.emit(Event::Put(info.id, result));
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `operations.rs`, `batches.rs`, `voters.rs` | how puts and gets run; which nodes count for their quorums |
 //! | `queries.rs`, `lookups.rs` | how a query starts, advances and ends; the parameters of its lookup |
 //! | `requests.rs`, `timeouts.rs`, `dial_limits.rs` | requests to peers; late responses; which contacts may be dialled |
 //! | `contacts.rs` | which peers enter and leave the routing table |
@@ -15,11 +16,13 @@
 //! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which machines of a cluster count |
 
 mod admission;
+mod batches;
 mod clocks;
 mod contacts;
 mod dial_limits;
 mod lookups;
 mod maintenance;
+mod operations;
 mod queries;
 mod repair;
 mod replication;
@@ -29,6 +32,7 @@ mod store;
 mod storing_nodes;
 mod timeouts;
 mod timers;
+mod voters;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -36,11 +40,14 @@ use alloc::vec::Vec;
 use core::mem;
 
 use self::clocks::Clocks;
+use self::operations::Operations;
 use self::store::PendingStoreOp;
 use self::timers::{Timer, Timers};
+use self::voters::Join;
 use crate::limits::write_limits::{REWRITE_BURST, WriteLimits};
 use crate::query::Query;
 use crate::query::requests::{Requests, TimeoutEstimator};
+use crate::quorum::membership::Membership;
 use crate::replication::storing_nodes::StoringNodes;
 use crate::replication::summary::Prefix;
 use crate::replication::{ForwardingCredit, Replication};
@@ -76,7 +83,10 @@ pub struct Kademlia<A> {
     table: RoutingTable<A>,
     scratch: ClosestScratch,
     queries: Slab<Query<A>>,
+    operations: Operations<A>,
     next_query: u64,
+    join: Join,
+    membership: Membership,
     requests: Requests<A>,
     store_ops: Slab<PendingStoreOp<A>>,
     timers: Timers,
@@ -118,7 +128,10 @@ impl<A: Address> Kademlia<A> {
             table: RoutingTable::new(local, config.table.clone()),
             scratch: ClosestScratch::default(),
             queries: Slab::new(),
+            operations: Operations::new(&config),
             next_query: 0,
+            join: Join::default(),
+            membership: Membership::default(),
             requests: Slab::new(),
             store_ops: Slab::new(),
             timers: Timers::default(),
@@ -146,9 +159,14 @@ impl<A: Address> Kademlia<A> {
     /// Starts a query of the application, and returns the id that names it in its [`Event`]. The
     /// query may have ended already: `out` has the event then.
     pub fn query(&mut self, now: Now, command: Command<A>, out: &mut Outbox<A>) -> QueryId {
+        let id = self.next_query_id();
+        self.step(now, out, |node| node.on_command(id, command));
+        id
+    }
+
+    const fn next_query_id(&mut self) -> QueryId {
         let id = QueryId(self.next_query);
         self.next_query += 1;
-        self.step(now, out, |node| node.on_command(id, command));
         id
     }
 
@@ -166,6 +184,7 @@ impl<A: Address> Kademlia<A> {
         self.now = now;
         mem::swap(&mut self.out, out);
         work(self);
+        self.run_operations();
         mem::swap(&mut self.out, out);
         let next = self.next_deadline();
         if self.deadline.replace(next) != Some(next) {
@@ -175,7 +194,7 @@ impl<A: Address> Kademlia<A> {
 
     fn on_input(&mut self, input: Input<A>) {
         match input {
-            Input::Cancel { query } => self.on_cancel(query),
+            Input::Cancel { query } => self.cancel_operation(query),
             Input::Request {
                 from,
                 client_mode,
@@ -199,6 +218,9 @@ impl<A: Address> Kademlia<A> {
             Input::SetLeaving { is_leaving } => self.set_leaving(is_leaving),
             Input::Forget { id } => self.forget(id),
             Input::Exclude { id } => self.exclude(id),
+            Input::SetJoining { is_joining } => self.set_joining(is_joining),
+            Input::SetBootstrapNodes { ids } => self.set_bootstrap_nodes(ids),
+            Input::Observed { record } => self.operations.versions.observe(record, self.now.unix),
             Input::Timeout => self.on_timeout(),
         }
     }
@@ -209,6 +231,7 @@ impl<A: Address> Kademlia<A> {
             match self.timers.pop_due(self.now.monotonic) {
                 Some(Timer::Request(handle)) => self.on_request_timer(handle),
                 Some(Timer::Query(handle)) => self.on_query_timer(handle),
+                Some(Timer::Operation(id)) => self.on_operation_timer(id),
                 Some(Timer::Maintenance) => self.on_maintenance_timer(),
                 None => return,
             }
@@ -237,6 +260,13 @@ impl<A: Address> Kademlia<A> {
     #[must_use]
     pub const fn is_leaving(&self) -> bool {
         self.is_leaving
+    }
+
+    /// Whether a write has returned at its quorum, and still sends replicas. A driver should not
+    /// stop before its [`Event::Placed`].
+    #[must_use]
+    pub fn has_background_writes(&self) -> bool {
+        self.queries.values().any(|query| query.is_reported)
     }
 
     /// The configuration.

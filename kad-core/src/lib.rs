@@ -14,9 +14,10 @@
 //! difference. It stores its leased records again once a day, or after half of their TTL if that
 //! is sooner.
 //!
-//! The driver encodes and retransmits messages, validates addresses, and [counts](outcome::Votes)
-//! the verdicts of a write. For a medium that carries datagrams, [`endpoint`] has a complete driver
-//! (feature `wire`).
+//! [`Command::Put`] and [`Command::Get`] run all steps of a write and of a read, up to the
+//! [`quorum`]. The driver only carries messages, proves the ids of peers, and calls a store:
+//! `examples/tcp.rs` is a complete driver over TCP. For a medium that carries datagrams,
+//! [`endpoint`] has a ready driver (feature `wire`).
 //!
 //! # Example
 //!
@@ -122,6 +123,7 @@
 //! | `kademlia` | the state machine; begin here |
 //! | [`routing`] | ids, the XOR distance and the k-buckets |
 //! | `lookup`, `query` | the iterative lookup; the reads, writes and joins that use it |
+//! | [`operation`], [`quorum`] | the steps of a put and a get; when they succeed |
 //! | [`record`] | the kinds of record, and their verification |
 //! | [`replication`] | the replica set of a key, republishing and repair |
 //! | [`protocol`], [`wire`] | the messages, and their encoding |
@@ -166,8 +168,10 @@ pub mod limits;
 mod lookup;
 #[cfg(feature = "mainline")]
 pub mod mainline;
+pub mod operation;
 pub mod protocol;
 mod query;
+pub mod quorum;
 pub mod record;
 pub mod replication;
 mod rng;

@@ -179,6 +179,14 @@ impl<A: Address> Lookup<A> {
         lookup
     }
 
+    /// Adds candidates to a running lookup.
+    pub(crate) fn add_seeds(&mut self, seeds: impl Iterator<Item = Seed<A>>) {
+        for seed in seeds {
+            self.add_seed(seed, 0);
+        }
+        self.shortlist.settle();
+    }
+
     fn add_seed(&mut self, seed: Seed<A>, path: u8) {
         let rtt = micros(seed.rtt.unwrap_or(self.config.median_rtt));
         let hint = Hint { rtt, depth: 1 };
@@ -266,7 +274,9 @@ impl<A: Address> Lookup<A> {
     /// already does.
     pub(crate) fn widen(&mut self, results: usize) -> bool {
         self.config.max_paths = self.paths.len();
-        core::mem::replace(&mut self.config.results, results) < results
+        let is_wider = results > self.config.results;
+        self.config.results = self.config.results.max(results);
+        is_wider
     }
 
     /// The part of a region whose holders are known from a lookup of `results` nodes around one of
@@ -550,6 +560,13 @@ impl<A: Address> Lookup<A> {
             .live()
             .filter(|candidate| candidate.state == State::Answered);
         answered.take(self.config.results)
+    }
+
+    /// The known peers that have neither failed nor refused, whether they were asked or not.
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = Contact<A>> + '_ {
+        self.shortlist
+            .live()
+            .filter_map(|candidate| self.shortlist.contact(candidate))
     }
 
     /// The distances of all known peers that have not failed, closest first, whether they were

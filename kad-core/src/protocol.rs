@@ -29,7 +29,7 @@ pub(crate) mod serialization;
 
 pub use self::call::{Call, CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
 pub use self::message::{
-    Failure, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
+    Coverage, Failure, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
     MAX_RECORD_BYTES, MAX_RECORDS, Offered, Rejection, Request, Response, Space, StoreEntry, Want,
 };
 #[cfg(feature = "serde")]

@@ -38,8 +38,9 @@ use crate::driver::config::QUERY_TIMEOUT;
 use crate::lookup::{Lookup, Referrers};
 use crate::protocol::message::{MAX_CLOSER, Response};
 use crate::query::outcome::QueryStats;
-use crate::query::requests::{OFFER_TIMEOUT, PendingRequest, RequestKind};
+use crate::query::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::query::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
+use crate::quorum::{Vote, Voters};
 use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Event, Instant, NodeId, QueryError, QueryId, StoreReply};
@@ -150,8 +151,7 @@ impl<A: Address> Query<A> {
         }
     }
 
-    /// When its timer fires next. Except for the application's query, it times out for lack of
-    /// progress, whatever the amount of data and the speed of the link.
+    /// When its timer fires next.
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let timeout = self.timeout_from + QUERY_TIMEOUT;
         match self.task {
@@ -171,6 +171,9 @@ impl<A: Address> Query<A> {
         is_alive: impl Fn(&Contact<A>) -> bool,
     ) -> Result<(), InvalidResponse> {
         let update = self.task.as_dyn_mut().on_response(from, response)?;
+        if let Some(voters) = self.voters() {
+            voters.insert(from, Vote::Pending);
+        }
         if let Some(lookup) = &mut self.lookup {
             let closer = update.closer.into_iter().take(MAX_CLOSER);
             lookup.on_response(from, closer.filter(is_alive));
@@ -190,7 +193,7 @@ impl<A: Address> Query<A> {
     ) {
         self.last_rtt = rtt;
         // Peers that name ever closer contacts must not prolong a lookup.
-        if request.kind.waits_for_disk() && request.kind != RequestKind::Call {
+        if request.kind.waits_for_disk() && !self.has_fixed_deadline() {
             self.timeout_from = now;
         }
         if request.kind.is_transfer() && self.is_bulk() {
@@ -302,8 +305,28 @@ impl<A: Address> Query<A> {
     }
 
     /// Whether enough peers hold its record, so that the application need not wait for the others.
-    pub(crate) fn has_quorum(&self, storing_nodes: usize) -> bool {
-        matches!((&self.task, &self.lookup), (Task::Store(task), Some(lookup)) if task.has_quorum(lookup, storing_nodes))
+    pub(crate) fn has_quorum(&mut self) -> bool {
+        match (&mut self.task, &self.lookup) {
+            (Task::Store(task), Some(lookup)) => task.has_quorum(lookup),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn voters(&mut self) -> Option<&mut Voters> {
+        self.task.as_dyn_mut().voters()
+    }
+
+    /// Whether responses leave its deadline unchanged. Only transfers, whose duration depends on
+    /// the amount of data, time out for lack of progress instead.
+    pub(crate) fn has_fixed_deadline(&self) -> bool {
+        match &self.task {
+            Task::FindNode(_) | Task::Call(_) | Task::Bootstrap(_) | Task::Single(_) => true,
+            Task::FindValue(task) => !task.is_large(),
+            Task::Store(task) => !task.is_offered(),
+            Task::Publish(_) | Task::AntiEntropy(_) | Task::Census(_) | Task::IncomingOffer(_) => {
+                false
+            }
+        }
     }
 
     /// Whether most of the peers that were asked have answered.
@@ -329,12 +352,7 @@ impl<A: Address> Query<A> {
 
     /// The event for the application, with the result so far. `contacts` is the size of the routing
     /// table.
-    pub(crate) fn event(
-        &self,
-        contacts: usize,
-        storing_nodes: usize,
-        now: Instant,
-    ) -> Option<Event<A>> {
+    pub(crate) fn event(&self, contacts: usize, has_ended: bool, now: Instant) -> Option<Event<A>> {
         let end = QueryEnd {
             query: self.id?,
             stats: QueryStats {
@@ -343,7 +361,7 @@ impl<A: Address> Query<A> {
                 ..self.stats
             },
             contacts,
-            storing_nodes,
+            has_ended,
             rtt: self.last_rtt,
             error: match (&self.task, self.stats.requests) {
                 (Task::Single(_), 0) => QueryError::NotAsked,

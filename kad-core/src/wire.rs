@@ -40,6 +40,7 @@ pub(crate) use self::datagrams::Unsigned;
 pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
 use self::records::Context;
+use crate::protocol::Coverage;
 pub use crate::protocol::message::parse_software_version;
 use crate::protocol::message::{Rejection, Request, Response};
 use crate::{Rules, UnixTime};
@@ -69,8 +70,17 @@ const INITIAL_CAPACITY: usize = 2048;
 /// The sender is in client mode: it answers no requests and must not enter routing tables.
 const FLAG_CLIENT_MODE: u8 = 1;
 
-/// The holder that sends VALUES has refused records under the key for lack of space.
-const FLAG_PARTIAL: u8 = 2;
+/// The flags of VALUES that hold its [`Coverage`].
+const COVERAGE_FLAGS: u8 = 0x0e;
+
+/// The values of these flags. Any other value means [`Coverage::Partial`].
+const COVERAGES: [(u8, Coverage); 5] = [
+    (0x00, Coverage::Full),
+    (0x02, Coverage::Partial),
+    (0x04, Coverage::Joining),
+    (0x06, Coverage::UnknownKind),
+    (0x08, Coverage::StoresNothing),
+];
 
 /// The sender of a STORE passes on the records of other nodes.
 const FLAG_PASSED_ON: u8 = 2;
@@ -277,14 +287,13 @@ impl Codec {
         now: UnixTime,
         response: &Response<A>,
     ) -> Result<Bytes, EncodeError> {
-        let is_partial = matches!(
-            response,
-            Response::Values {
-                is_partial: true,
-                ..
-            }
-        );
-        let flags = u8::from(is_partial) * FLAG_PARTIAL;
+        let flags = match response {
+            Response::Values { coverage, .. } => COVERAGES
+                .iter()
+                .find(|(_, known)| known == coverage)
+                .map_or(COVERAGE_FLAGS, |&(flags, _)| flags),
+            _ => 0,
+        };
         let mut body = BodyWriter::new(responses::kind(response), flags, INITIAL_CAPACITY);
         responses::write(&mut body, now, response)?;
         let peer_record = responses::peer_record(now, response)?;
@@ -314,10 +323,11 @@ impl Codec {
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
         let [extension, software] =
             body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION])?;
-        if let (Response::Values { is_partial, .. }, Request::FindValue(query)) =
-            (&mut response, request)
-        {
-            *is_partial = header.flags & FLAG_PARTIAL != 0 && query.kind.has_subkeys();
+        if let Response::Values { coverage, .. } = &mut response {
+            *coverage = COVERAGES
+                .iter()
+                .find(|&&(flags, _)| flags == header.flags & COVERAGE_FLAGS)
+                .map_or(Coverage::Partial, |&(_, coverage)| coverage);
         }
         if let Response::Pong { version, .. } = &mut response {
             *version = software.and_then(parse_software_version).map(Into::into);

@@ -7,7 +7,7 @@ use std::mem::discriminant;
 use std::sync::Arc;
 
 use kad_core::driver::contract::Checked;
-use kad_core::protocol::{Failure, Found, Rejection, Request, Response};
+use kad_core::protocol::{Coverage, Failure, Found, Rejection, Request, Response};
 use kad_core::{
     Command, Config, Contact, Duration, Input, Instant, Key, Kind, NodeId, Now, Output, Read,
     ReplyId, RequestId, StoreReply, UnixTime,
@@ -434,8 +434,13 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
         });
         let key = old.key();
         let kind = Kind::Signed;
-        let read = Read::Quorum(2);
-        outputs_left.extend(driven.query(Command::FindValue { key, kind, read }));
+        let read = Read::Quorum;
+        outputs_left.extend(driven.query(Command::Get {
+            key,
+            kind,
+            read,
+            quorum: None,
+        }));
         while let Some(output) = outputs_left.pop() {
             let input = match output {
                 Output::Request { id, to, request } => {
@@ -451,7 +456,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
                             continue;
                         }
                         _ => Response::Values {
-                            is_partial: false,
+                            coverage: Coverage::Full,
                             found: vec![Found::Record(record.clone())],
                             next: None,
                             closer: Vec::new(),

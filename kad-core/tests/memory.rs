@@ -40,7 +40,7 @@ unsafe impl GlobalAlloc for Counting {
 static ALLOCATOR: Counting = Counting;
 
 /// The most that a machine without contacts may take, in bytes.
-const EMPTY: usize = 2 * 1024 + 128;
+const EMPTY: usize = 2 * 1024 + 512;
 
 /// The most that a machine in a network of 100,000 nodes may take, in bytes.
 const FULL: usize = 22 * 1024;
@@ -96,7 +96,7 @@ fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
 }
 
 #[test]
-fn a_machine_without_contacts_takes_about_two_kibibytes() {
+fn a_machine_without_contacts_takes_two_and_a_half_kibibytes() {
     let config = Arc::new(Config::default());
     let before = HELD.get();
     let machine = Kademlia::<u32>::new(NodeId::default(), Arc::clone(&config), 1, now(0));

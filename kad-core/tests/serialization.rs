@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use kad_core::protocol::{MAX_RECORDS, Request, Response, StoreEntry};
+use kad_core::quorum::Wait;
 use kad_core::record::{RawRecord, next_key_value};
 use kad_core::{
     Command, Config, Contact, Duration, Event, Input, Instant, Kademlia, Key, Keypair, NetworkId,
@@ -165,17 +166,18 @@ fn state_machines_join_put_and_get_over_json() {
             record,
             expected: None,
             republish: false,
-            quorum: usize::MAX,
+            wait: Wait::All,
         };
         let has_replicas = |event| matches!(event, Event::Stored(finished) if finished.result.as_ref().unwrap().holders.len() == 4);
         assert!(network.query(1, put).any(has_replicas));
     }
     join(&mut network, 5);
     for record in records {
-        let get = Command::FindValue {
+        let get = Command::Get {
             key: record.key(),
             kind: record.kind(),
-            read: Read::Quorum(3),
+            read: Read::Quorum,
+            quorum: None,
         };
         let found = network.query(5, get).find_map(|event| match event {
             Event::Found(finished) => Some(finished.result.unwrap().records),

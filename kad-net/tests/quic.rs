@@ -7,5 +7,6 @@ mod delivery;
 mod identity;
 mod lifecycle;
 mod limits;
+mod progress;
 mod streams;
 mod violations;

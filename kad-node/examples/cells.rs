@@ -80,10 +80,10 @@ pub(crate) fn cells(block: u32) -> impl Iterator<Item = (String, Vec<u8>)> {
     })
 }
 
-/// Stores the cells of a block, and returns how many of them have failed.
+/// Stores the cells of a block, and returns their number.
 pub(crate) async fn publish(node: &Node, block: u32) -> Result<u64, NodeError> {
     let report = node.records::<Cell>().put_many(cells(block)).await?;
-    Ok(report.failed)
+    Ok(report.keys)
 }
 
 /// Reads each cell of a block, and returns how many of them were found with a valid proof.
@@ -118,11 +118,8 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     nodes[2].records::<Cell>().put("7:0:0", [0xff; 64]).await?;
 
     let began = Instant::now();
-    let failed = publish(&nodes[1], 7).await?;
-    println!(
-        "stored a block in {:.1?}; {failed} cells have failed",
-        began.elapsed()
-    );
+    let stored = publish(&nodes[1], 7).await?;
+    println!("stored {stored} cells in {:.1?}", began.elapsed());
     let found = sample(&nodes[5], 7).await?;
     println!("found {found} cells after {:.1?}", began.elapsed());
     assert_eq!(found, cells(7).count());

@@ -92,7 +92,7 @@ Commands use the node that is running in the data directory, or the system servi
 
 Exit status:
   0    success
-  1    not found, too few replicas, no answer, or entries left out; status: degraded
+  1    not found, quorum not met, no answer, or entries left out; status: degraded
   2    wrong usage or input: an unreachable bootstrap node, an unreadable file, a port in use
   3    status: unhealthy, or not running
   129, 130, 143  ended by SIGHUP, SIGINT (Ctrl-C) or SIGTERM

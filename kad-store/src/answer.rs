@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use kad_core::driver::{Due, DueRecord, Leased, UnreadValue};
+use kad_core::driver::{Approval, Check, Due, DueRecord, Leased, UnreadValue};
 use kad_core::protocol::{FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want};
 use kad_core::record::{MAX_RECORD, Slot, reissue};
 use kad_core::replication::summary::{
@@ -61,17 +61,6 @@ impl RecordStore for Store {
             _ => StoreReply::Failed,
         }
     }
-
-    /// A store that fails answers true, so that the endpoint ends no lease.
-    fn is_leased(&mut self, slot: &Slot) -> bool {
-        Self::is_leased(self, slot).unwrap_or(true)
-    }
-
-    fn end_lease(&mut self, slot: &Slot) -> bool {
-        self.stop_republishing(slot, true)
-            .and_then(|()| self.flush())
-            .is_ok()
-    }
 }
 
 fn execute_as(
@@ -123,6 +112,14 @@ fn execute_as(
             };
             StoreReply::Put(values.into_iter().map(reschedule).collect())
         }
+        StoreOp::Check { record, purpose } => {
+            let is_leased = purpose == Check::Lease && store.is_leased(&record.slot())?;
+            return Ok(StoreReply::Checked(Approval::Accepted { is_leased }));
+        }
+        StoreOp::EndLease { slot } => {
+            store.stop_republishing(&slot, true)?;
+            StoreReply::LeaseEnded
+        }
         StoreOp::Space { source } => return Ok(StoreReply::Space(store.space(source))),
         StoreOp::Expire { now, limit } => StoreReply::Expired {
             more: store.expire(now, limit)? == limit,
@@ -147,8 +144,8 @@ fn execute_as(
 }
 
 /// Answers an operation that only reads, for drivers that write on another thread. The reply to a
-/// write and to [`StoreOp::Space`] is [`StoreReply::Failed`]. Leased immutable values that are due
-/// get the TTL that they were published with.
+/// write, to [`StoreOp::Check`] and to [`StoreOp::Space`] is [`StoreReply::Failed`]. Leased
+/// immutable values that are due get the TTL that they were published with.
 ///
 /// Leased records that one of the `signers` has signed are [signed again](reissue) if they are due
 /// or have expired. Leased records of the application's types are reissued if they are due.
@@ -195,6 +192,8 @@ pub fn read(
         StoreOp::Put { .. }
         | StoreOp::ExtendTtl { .. }
         | StoreOp::Reschedule { .. }
+        | StoreOp::Check { .. }
+        | StoreOp::EndLease { .. }
         | StoreOp::Space { .. }
         | StoreOp::Expire { .. } => Ok(StoreReply::Failed),
     }
@@ -227,11 +226,11 @@ impl Verifier<'_> {
             },
         };
         let found = records.into_iter().map(to_found).collect();
-        let is_partial = self.reader.has_overflow(query.key, query.kind, self.now);
+        let coverage = self.reader.coverage(query.key, query.kind, self.now);
         Ok(StoreReply::Found {
             found,
             next,
-            is_partial,
+            coverage,
         })
     }
 

@@ -1,4 +1,4 @@
-//! The keys under which a store has refused subkeys for lack of space.
+//! The keys under which a store has refused subkeys or newer versions for lack of space.
 //!
 //! A writer stores a refused record at a node farther from the key. So readers of such a key have
 //! to ask further nodes, and cannot take their list for complete.
@@ -29,6 +29,13 @@ impl Overflows {
             && let Some((_, key, kind)) = self.by_expiry.pop_first()
         {
             self.until.remove(&(key, kind));
+        }
+    }
+
+    /// The store has accepted a new version of a record without subkeys.
+    pub(crate) fn remove(&mut self, key: Key, kind: Kind) {
+        if let Some(until) = self.until.remove(&(key, kind)) {
+            self.by_expiry.remove(&(until, key, kind));
         }
     }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use kad_core::protocol::Coverage;
 use kad_core::record::{RawRecord, Slot};
 use kad_core::replication::summary::{Fingerprint, MAX_PREFIX_BITS, Position, Prefix, Segment};
 use kad_core::{Duration, Key, Kind, UnixTime};
@@ -194,8 +195,19 @@ impl Reader {
         self.0.index().has_value(prefix)
     }
 
-    /// Whether other nodes may hold subkeys of a key for which this store has had no space.
-    /// Answered from memory.
+    /// [`Coverage::Partial`] for a key with an [overflow](Self::has_overflow), else
+    /// [`Coverage::Full`].
+    #[must_use]
+    pub fn coverage(&self, key: Key, kind: Kind, now: UnixTime) -> Coverage {
+        if self.has_overflow(key, kind, now) {
+            Coverage::Partial
+        } else {
+            Coverage::Full
+        }
+    }
+
+    /// Whether other nodes may hold subkeys or a newer version of a key, for which this store has
+    /// had no space. Answered from memory.
     #[must_use]
     pub fn has_overflow(&self, key: Key, kind: Kind, now: UnixTime) -> bool {
         // A store forgets its refusals when it is closed, but a full key still shows.
@@ -203,9 +215,8 @@ impl Reader {
             replicas: kind.replicas(),
             prefix: Prefix::new(key.to_limbs()[0], MAX_PREFIX_BITS),
         };
-        kind.has_subkeys()
-            && (self.0.overflows.read().contains(key, kind, now)
-                || self.0.index().fingerprint(segment).count >= self.0.max_subkeys)
+        self.0.overflows.read().contains(key, kind, now)
+            || kind.has_subkeys() && self.0.index().fingerprint(segment).count >= self.0.max_subkeys
     }
 
     /// Sets the time for the fingerprints and lists of all readers: expired records are left out,

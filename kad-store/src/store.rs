@@ -317,6 +317,7 @@ impl Store {
             && old
                 .and_then(|old| old.raw.as_ref())
                 .is_some_and(|old| version_order(old, put.record).is_ne());
+        let replaces_version = old.is_some() && matches!(slot.kind, Kind::Signed | Kind::KeyValue);
         let change = SlotWrite {
             slot,
             before: stored.map(|stored| stored.entry),
@@ -329,11 +330,16 @@ impl Store {
         if refusal.is_some() && is_overwritten {
             self.stop_republishing(&slot, true)?;
         }
-        if refusal.is_some() && slot.kind.has_subkeys() && !put.record.is_tombstone() {
+
+        // Readers must not rely on a list that lacks a subkey, or on a version that was replaced.
+        let adds_subkey = slot.kind.has_subkeys() && !put.record.is_tombstone();
+        if refusal.is_some() && (adds_subkey || replaces_version) {
             self.shared
                 .overflows
                 .write()
                 .insert(slot.key, slot.kind, expiry);
+        } else if replaces_version && verdict == Verdict::Stored {
+            self.shared.overflows.write().remove(slot.key, slot.kind);
         }
         Ok(refusal.unwrap_or(verdict))
     }

@@ -68,7 +68,7 @@ fn page_of(reader: &Reader, after: Option<Subkey>, now: UnixTime) -> (Vec<Subkey
     let reply = answer::read(
         reader,
         &StoreOp::Get {
-            for_application: false,
+            operation: None,
             query: ask,
         },
         &[],

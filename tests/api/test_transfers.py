@@ -135,14 +135,16 @@ def test_curl_fails_if_the_holders_disappear_and_the_isolated_node_never_says_40
     assert reader.request("GET", f"/v1/files/{pinned}").body == content[: 3 * CHUNK]
 
 
-def test_a_node_without_peers_never_says_that_something_does_not_exist(network: Network) -> None:
-    node, key = network.start(), "1" * 64
+def test_a_node_that_is_cut_off_never_says_that_something_does_not_exist(network: Network) -> None:
+    node, peer = network.servers(2)
+    peer.kill()
+    key = "1" * 64
     paths = [f"files/{key}", f"files/{key}/a", f"files/a@{key}/", f"records/{key}", f"names/a@{key}", "providers/a"]
     responses = {path: node.request("GET", f"/v1/{path}") for path in paths}
     responses |= {f"PUT {path}": node.request("PUT", f"/v1/{path}") for path in (f"pins/{key}", f"names/a@{key}")}
     responses["gateway"] = request(node.gateway, "GET", f"/files/{key}")
     for path, response in responses.items():
-        assert response.problem() == (503, "no_peers") and response.headers["Retry-After"], path
+        assert response.problem() == (502, "quorum_not_met"), path
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])

@@ -115,7 +115,7 @@ ANSWERS = {
     "values, immutable": Values([HELLO_ON_WIRE]),
     "values, digest": Values([Digest(7, records.record_digest(RECORDS["signed blog"]))], contacts=CONTACTS),
     "values, providers": Values([RECORDS["provider"].on_wire()], next=TWO.id),
-    "values, partial": Values([DRAFT.on_wire()], is_partial=True),
+    "values, partial": Values([DRAFT.on_wire()], coverage=wire.Coverage.PARTIAL),
     "values, none": Values([], contacts=CONTACTS),
     "stored": Stored(
         [

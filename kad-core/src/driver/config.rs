@@ -116,9 +116,9 @@ pub struct Tuning {
     pub rewrite_interval: Duration,
 }
 
-/// A query that transfers records ends after this time without progress, and a lookup this long
-/// after its start. Both return what they have. A store operation without a reply for this time
-/// counts as failed.
+/// A lookup, a read or a write ends with its result so far after this time, which no peer can
+/// extend. Only a transfer of immutable values or of many records ends after this time without
+/// progress. An operation waits this long for the join, and for each reply of the store.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Regions of the key space in which a node republishes its leased records concurrently.
@@ -166,30 +166,12 @@ impl Config {
         class.count(self.k, self.chunk_replicas)
     }
 
-    /// Converts a number of replicas out of k, such as a quorum, to the same share of a class.
-    /// Rounds up.
+    /// Converts a number of replicas out of k to the same share of a class. Rounds up.
     #[must_use]
     pub fn scale_to(&self, class: ReplicaClass, replicas: usize) -> usize {
         replicas
             .saturating_mul(self.replicas(class))
             .div_ceil(self.k.max(1))
-    }
-
-    /// Acknowledgements of the k closest nodes after which a write succeeds: three quarters of k,
-    /// as in Optimistic Provide of IPFS. The other requests continue in the background. Except for
-    /// signed records, nodes that answer late do not count among the closest.
-    #[must_use]
-    pub const fn write_quorum(&self) -> usize {
-        (3 * self.k).div_ceil(4)
-    }
-
-    /// Responses from holders of a signed record after which a read returns the newest version.
-    /// Default 6. The sum with [`write_quorum`](Self::write_quorum) exceeds k, so a read finds the
-    /// newest write.
-    #[must_use]
-    pub fn read_quorum(&self) -> usize {
-        let overlap = self.k + 1 - self.write_quorum();
-        overlap.max(6).min(self.k)
     }
 }
 

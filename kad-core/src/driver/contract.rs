@@ -205,14 +205,19 @@ impl<A: Address> Checked<A> {
             self.unanswered.len() <= self.pending_store_ops.len() + stats.queries,
             "a request was lost"
         );
-        assert!(
-            self.running_queries.len() <= stats.queries,
-            "a query was lost"
+        assert_eq!(
+            self.running_queries.len(),
+            self.machine.running_commands(),
+            "commands that have not ended"
         );
         // Twice those of the application with the repairs of its reads, republishing, one refresh,
         // one repair, 64 OFFERs.
         let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 2 + 64;
-        assert!(stats.queries <= most, "{} queries", stats.queries);
+        assert!(
+            stats.queries <= most + self.machine.queries_of_batches(),
+            "{} queries",
+            stats.queries
+        );
         assert_eq!(
             stats.contacts as u64,
             stats.contacts_added - stats.contacts_removed,
@@ -246,6 +251,9 @@ impl<A: Address> Checked<A> {
             }
             Input::Timeout
             | Input::SetMode { .. }
+            | Input::SetJoining { .. }
+            | Input::SetBootstrapNodes { .. }
+            | Input::Observed { .. }
             | Input::Repair
             | Input::SetLeaving { .. }
             | Input::Forget { .. }
@@ -329,6 +337,8 @@ fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
         }
         (_, StoreReply::Failed)
         | (StoreOp::Get { .. }, StoreReply::Found { .. })
+        | (StoreOp::Check { .. }, StoreReply::Checked(_))
+        | (StoreOp::EndLease { .. }, StoreReply::LeaseEnded)
         | (StoreOp::Space { .. }, StoreReply::Space(_))
         | (StoreOp::List { .. }, StoreReply::Listed(_))
         | (StoreOp::Due(_), StoreReply::Due(_))

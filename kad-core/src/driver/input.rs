@@ -5,7 +5,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::protocol::message::{Failure, Found, Request, Response};
+use crate::operation::draft::{Draft, PutOptions, Writer};
+use crate::protocol::message::{Coverage, Failure, Found, Request, Response};
+use crate::quorum::Wait;
 use crate::record::{Record, ReplicaClass, Verdict};
 use crate::replication::summary::{Difference, Fingerprint};
 use crate::{Contact, Duration, Key, Kind, NodeId, Subkey, UnixTime};
@@ -48,8 +50,9 @@ pub enum Input<A> {
     /// immediately, and `sent: true` when the peer's host has acknowledged the last byte. In
     /// between, the request has no deadline as long as any request makes progress, or `sent: false`
     /// is repeated within 30 s because other users of the uplink make progress. Afterwards its
-    /// deadlines start. While a large response arrives, `sent: true` may be repeated: it marks the
-    /// peer as slow, not as unresponsive. A driver also passes `sent: false` if the response has
+    /// deadlines start. While a large response arrives, `sent: true` may be repeated for each KiB
+    /// of it: that marks the peer as slow, not as unresponsive. A driver that reports fewer bytes
+    /// lets a peer delay queries at no cost. A driver also passes `sent: false` if the response has
     /// arrived, and waits for the application. Unknown and ended ids are ignored.
     Progress {
         /// The request.
@@ -115,6 +118,27 @@ pub enum Input<A> {
         /// The id of the peer.
         id: NodeId,
     },
+    /// Reports whether the node is making its first attempt to join. Puts and gets wait meanwhile.
+    ///
+    /// Optional: by default they wait for the first [`Command::Bootstrap`], whose contacts are the
+    /// bootstrap nodes. A driver that has to resolve or dial its bootstrap nodes before that
+    /// command passes this input at its start, and [`SetBootstrapNodes`](Self::SetBootstrapNodes)
+    /// too.
+    SetJoining {
+        /// Whether the attempt is running.
+        is_joining: bool,
+    },
+    /// Sets the bootstrap nodes, without which this node is not [alone](crate::quorum).
+    SetBootstrapNodes {
+        /// Their ids, at most [`MAX_SEEDS`]; `None` for a node that has never answered.
+        ids: Vec<Option<NodeId>>,
+    },
+    /// The application has received a version by other means than a read, such as a watch. Later
+    /// reads return no older version.
+    Observed {
+        /// A signed record or a key-value pair; other kinds are ignored.
+        record: Record,
+    },
     /// The latest [`Output::Deadline`](crate::Output::Deadline) is reached.
     Timeout,
 }
@@ -159,19 +183,47 @@ pub enum Command<A> {
         payload: Bytes,
     },
     /// Reads the records under a key. Ends in [`Event::Found`](crate::Event::Found).
-    FindValue {
+    ///
+    /// A read without a [quorum](crate::quorum) returns what it has found, and is
+    /// [not confirmed](crate::outcome::Found::is_confirmed). If it has found no live record, it
+    /// fails. Reads of the 1,024 signed records and key-value pairs (4 MiB) that were used last
+    /// never return an older version than this node has seen.
+    Get {
         /// The key.
         key: Key,
         /// The kind of record.
         kind: Kind,
         /// When the read ends.
         read: Read,
+        /// The number of answers that confirm the read; by default the read quorum R.
+        quorum: Option<usize>,
     },
-    /// Stores a record at the first k nodes of its [order](crate::replication::sort_holders) that
-    /// accept it. Ends in [`Event::Stored`](crate::Event::Stored) once `quorum` of them have
-    /// acknowledged it. The other requests continue in the background, and
-    /// [`Event::Placed`](crate::Event::Placed) has the final result. The outcome says whether the
-    /// write [is a success](crate::outcome::Stored::is_success).
+    /// Writes a record of any kind. Ends in [`Event::Written`](crate::Event::Written) once its
+    /// result is decided. The other requests continue in the background, until
+    /// [`Event::Placed`](crate::Event::Placed).
+    Put {
+        /// What to write.
+        draft: Draft,
+        /// How to write it.
+        options: PutOptions,
+        /// The rules and the keys of this node.
+        writer: Writer,
+    },
+    /// Runs many [puts](Self::Put), whose records share lookups and requests as in
+    /// [`StoreMany`](Self::StoreMany). Ends in [`Event::WrittenMany`](crate::Event::WrittenMany)
+    /// when all holders have answered.
+    PutMany {
+        /// What to write. Only the first [`MAX_BULK`] drafts are used.
+        drafts: Vec<Draft>,
+        /// The options of each put.
+        options: PutOptions,
+        /// The rules and the keys of this node.
+        writer: Writer,
+    },
+    /// One step of a [put](Self::Put), for a driver that needs each verdict: stores a record at the
+    /// first k nodes of its [order](crate::replication::sort_holders) that accept it. Ends in
+    /// [`Event::Stored`](crate::Event::Stored), also without a quorum. If it ends before all nodes
+    /// have answered, [`Event::Placed`](crate::Event::Placed) follows.
     Store {
         /// The record.
         record: Record,
@@ -180,9 +232,8 @@ pub enum Command<A> {
         expected: Option<u64>,
         /// Whether this node keeps a replica and republishes it.
         republish: bool,
-        /// Acknowledgements for the query to end; `usize::MAX` waits for all.
-        /// [`Config::write_quorum`](crate::Config::write_quorum) is the usual choice.
-        quorum: usize,
+        /// When the query ends.
+        wait: Wait,
     },
     /// Stores many records, with one lookup for each region of the key space that has any of them.
     /// Ends in [`Event::StoredMany`](crate::Event::StoredMany) when all requests have ended.
@@ -254,23 +305,30 @@ pub enum Command<A> {
 }
 
 impl<A> Command<A> {
-    /// Reads an immutable value.
+    /// Reads all records of one kind under a key, with the default quorum.
     #[must_use]
-    pub const fn get(key: Key) -> Self {
-        let kind = Kind::Immutable;
-        let read = Read::First;
-        Self::FindValue { key, kind, read }
+    pub const fn get(key: Key, kind: Kind) -> Self {
+        let read = match kind {
+            Kind::Immutable => Read::First,
+            Kind::Provider => Read::Providers(usize::MAX),
+            Kind::Signed | Kind::KeyValue | Kind::Application(_) => Read::Quorum,
+        };
+        Self::Get {
+            key,
+            kind,
+            read,
+            quorum: None,
+        }
     }
 
-    /// Stores a record at the k closest nodes, and ends when all of them have answered. This node
-    /// keeps no replica.
+    /// Stores a record without a lease, and ends with the verdicts of all its holders.
     #[must_use]
-    pub const fn put(record: Record) -> Self {
+    pub const fn store(record: Record) -> Self {
         Self::Store {
             record,
             expected: None,
             republish: false,
-            quorum: usize::MAX,
+            wait: Wait::All,
         }
     }
 }
@@ -291,12 +349,12 @@ pub enum Read {
     /// at a time, so that the value is transferred once. Another node is asked as well if the first
     /// is silent or unusually slow.
     Large,
-    /// The read ends after this many holders have sent all their pages; in an open network,
-    /// holders in this many subnets. The newest version of each subkey wins, and is sent to
-    /// holders of older versions.
-    Quorum(usize),
-    /// When this many providers are known, and holders in three subnets have answered or
-    /// none is left to ask.
+    /// The read ends when a quorum of the holders has sent all its pages. The newest version of
+    /// each subkey wins, and is sent to holders of older versions.
+    Quorum,
+    /// Like `Quorum`, but all of the k closest nodes are asked.
+    All,
+    /// When this many providers are known and a quorum has answered, or no node is left to ask.
     Providers(usize),
     /// When all of the k closest nodes have been asked. They send digests only. Counts replicas.
     CountReplicas,
@@ -311,8 +369,8 @@ pub enum StoreReply {
         found: Vec<Found>,
         /// The subkey after which the next page starts; `None` if this is the last one.
         next: Option<Subkey>,
-        /// As in [`Response::Values`].
-        is_partial: bool,
+        /// [`Coverage::Full`], [`Coverage::Partial`] or [`Coverage::Postponed`].
+        coverage: Coverage,
     },
     /// To [`StoreOp::Put`](crate::StoreOp::Put),
     /// [`StoreOp::ExtendTtl`](crate::StoreOp::ExtendTtl) and
@@ -347,8 +405,27 @@ pub enum StoreReply {
         /// Whether there are more.
         more: bool,
     },
+    /// To [`StoreOp::Check`](crate::StoreOp::Check).
+    Checked(Approval),
+    /// To [`StoreOp::EndLease`](crate::StoreOp::EndLease): the change is durable.
+    LeaseEnded,
     /// The operation failed. The core needs no reason.
     Failed,
+}
+
+/// Whether the driver accepts a record that this node is about to write or to return.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Approval {
+    /// The operation continues.
+    Accepted {
+        /// Whether the slot has a leased record that is not a tombstone. Only used for
+        /// [`Check::Lease`](crate::driver::Check::Lease).
+        is_leased: bool,
+    },
+    /// The driver refuses the record, for this reason.
+    Refused(String),
+    /// The driver cannot decide about the record yet.
+    Postponed,
 }
 
 impl StoreReply {
@@ -356,7 +433,7 @@ impl StoreReply {
     pub const NOT_FOUND: Self = Self::Found {
         found: Vec::new(),
         next: None,
-        is_partial: false,
+        coverage: Coverage::Full,
     };
 
     /// Whether the store has accepted any of the records.

@@ -4,12 +4,15 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::limits::source::Source;
+use crate::operation::error::PutError;
 use crate::protocol::call::CallAnswer;
 use crate::protocol::message::{FindValue, Request, Response, StoreEntry};
 use crate::query::outcome::{self, Finished};
 use crate::record::{Record, Slot};
 use crate::replication::summary::{Fingerprint, Prefix, Segment};
-use crate::{Contact, Instant, Key, NodeId, QueryId, ReplyId, RequestId, StoreId, UnixTime};
+use crate::{
+    Contact, Instant, Key, NodeId, QueryError, QueryId, ReplyId, RequestId, StoreId, UnixTime,
+};
 
 /// Something that the driver has to do, or an event for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,8 +65,22 @@ pub enum StoreOp {
         /// [`MAX_RECORDS`](crate::protocol::MAX_RECORDS) and
         /// [`MAX_RECORD_BYTES`](crate::protocol::MAX_RECORD_BYTES).
         query: FindValue,
-        /// Whether the records are for a read of this node's application.
-        for_application: bool,
+        /// The operation of this node's application that reads the records, if any.
+        operation: Option<QueryId>,
+    },
+    /// Decide about a record with the driver's own rules, such as a validator. A driver without
+    /// such rules accepts each record. After [`StoreReply::Failed`](crate::StoreReply::Failed), the
+    /// operation continues as if the record were accepted and leased.
+    Check {
+        /// The record.
+        record: Record,
+        /// What this node is about to do with the record.
+        purpose: Check,
+    },
+    /// End the lease of a record, which stays until it expires.
+    EndLease {
+        /// The slot of the record.
+        slot: Slot,
     },
     /// Store records, each according to [`put_status`](crate::record::put_status).
     Put {
@@ -148,9 +165,20 @@ impl StoreOp {
     pub const fn get(query: FindValue) -> Self {
         Self::Get {
             query,
-            for_application: false,
+            operation: None,
         }
     }
+}
+
+/// The purpose of a [`StoreOp::Check`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Check {
+    /// A read returns the record from the memory of this node.
+    Read,
+    /// A put sends the record.
+    Write,
+    /// A put sends the record, and needs to know whether its slot is leased.
+    Lease,
 }
 
 /// Where the records of a [`StoreOp::Put`] come from.
@@ -210,8 +238,12 @@ pub enum Event<A> {
     Traced(Finished<outcome::Traced<A>>),
     /// A [`Command::Locate`](crate::Command::Locate) has ended.
     Located(Finished<outcome::Located<A>>),
-    /// A [`Command::FindValue`](crate::Command::FindValue) has ended.
+    /// A [`Command::Get`](crate::Command::Get) has ended.
     Found(Finished<outcome::Found<A>>),
+    /// A [`Command::Put`](crate::Command::Put) has ended.
+    Written(Finished<outcome::Written<A>, PutError>),
+    /// A [`Command::PutMany`](crate::Command::PutMany) has ended.
+    WrittenMany(Finished<outcome::WrittenMany<A>>),
     /// A [`Command::Store`](crate::Command::Store) has ended.
     Stored(Finished<outcome::Stored<A>>),
     /// A [`Command::StoreMany`](crate::Command::StoreMany) or
@@ -257,8 +289,8 @@ pub enum Event<A> {
     ContactAdded(Contact<A>),
     /// A contact left the table.
     ContactRemoved(NodeId),
-    /// The requests that continued after [`Stored`](Self::Stored) have ended. The event carries the
-    /// final result and the total cost.
+    /// The requests of a write that continued after its quorum have ended. The event carries the
+    /// final verdicts and the total cost.
     Placed(Finished<outcome::Stored<A>>),
     /// The wall clock of this node differs from those of most contacts, so it or its peers may
     /// refuse valid records. Emitted once until [`ClockRecovered`](Self::ClockRecovered).
@@ -275,15 +307,20 @@ pub enum Event<A> {
 /// A type of [`outcome`], for code that runs any command and takes its result with
 /// [`Event::finished`].
 pub trait Outcome<A>: Sized {
+    /// Why the query may fail.
+    type Error: core::error::Error + From<QueryError>;
+
     /// The query that this event ends, if its result has this type.
-    fn of(event: Event<A>) -> Option<Finished<Self>>;
+    fn of(event: Event<A>) -> Option<Finished<Self, Self::Error>>;
 }
 
 /// Connects the events that end queries with the types of their results.
 macro_rules! outcomes {
-    ($($event:ident: $outcome:ty),*) => {
+    ($($event:ident: $outcome:ty, $error:ty);*) => {
         $(impl<A> Outcome<A> for $outcome {
-            fn of(event: Event<A>) -> Option<Finished<Self>> {
+            type Error = $error;
+
+            fn of(event: Event<A>) -> Option<Finished<Self, Self::Error>> {
                 match event {
                     Event::$event(finished) => Some(finished),
                     _ => None,
@@ -294,16 +331,16 @@ macro_rules! outcomes {
         impl<A> Event<A> {
             /// The query that this event ends, of whichever kind, without its outcome.
             #[must_use]
-            pub fn ended(&self) -> Option<Finished<()>> {
+            pub fn ended(&self) -> Option<Finished<(), ()>> {
                 match self {
-                    $(Self::$event(ended) => Some(ended.with(ended.result.as_ref().map(drop).map_err(|error| *error))),)*
+                    $(Self::$event(ended) => Some(ended.with(ended.result.as_ref().map(drop).map_err(drop))),)*
                     _ => None,
                 }
             }
 
             /// The query that this event ends, if its outcome is a `T`.
             #[must_use]
-            pub fn finished<T: Outcome<A>>(self) -> Option<Finished<T>> {
+            pub fn finished<T: Outcome<A>>(self) -> Option<Finished<T, T::Error>> {
                 T::of(self)
             }
         }
@@ -311,18 +348,20 @@ macro_rules! outcomes {
 }
 
 outcomes! {
-    Closest: outcome::Closest<A>,
-    Traced: outcome::Traced<A>,
-    Located: outcome::Located<A>,
-    Found: outcome::Found<A>,
-    Stored: outcome::Stored<A>,
-    StoredMany: outcome::StoredMany<A>,
-    Bootstrapped: outcome::Bootstrapped,
-    Pong: outcome::Pong<A>,
-    Contacts: outcome::Contacts<A>,
-    Space: crate::protocol::message::Space,
-    Counted: outcome::ReplicaCensus,
-    Synchronized: outcome::Synchronized
+    Closest: outcome::Closest<A>, QueryError;
+    Traced: outcome::Traced<A>, QueryError;
+    Located: outcome::Located<A>, QueryError;
+    Found: outcome::Found<A>, QueryError;
+    Stored: outcome::Stored<A>, QueryError;
+    StoredMany: outcome::StoredMany<A>, QueryError;
+    Bootstrapped: outcome::Bootstrapped, QueryError;
+    Pong: outcome::Pong<A>, QueryError;
+    Contacts: outcome::Contacts<A>, QueryError;
+    Space: crate::protocol::message::Space, QueryError;
+    Counted: outcome::ReplicaCensus, QueryError;
+    Synchronized: outcome::Synchronized, QueryError;
+    WrittenMany: outcome::WrittenMany<A>, QueryError;
+    Written: outcome::Written<A>, PutError
 }
 
 /// A queue of outputs. The caller owns it, so that any number of nodes can share one.

@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::packet::Packet;
-use super::{PutError, Stored};
+use crate::operation::PutError;
+use crate::outcome::Written;
 use crate::{Contact, Instant, Listing, QueryError, QueryId, Record};
 
 /// Datagrams that wait for the driver: 16 for each of 256 queries. Further datagrams are lost, as
@@ -41,16 +42,16 @@ pub enum Event<A> {
     Bootstrapped(QueryId, Result<usize, QueryError>),
     /// [`closest`](super::Endpoint::closest) has ended with the peers that answered, closest first.
     Closest(QueryId, Result<Vec<Contact<A>>, QueryError>),
-    /// [`get`](super::Endpoint::get) has ended. The list is empty if peers answered, but had no
-    /// record.
+    /// [`get`](super::Endpoint::get) has ended. The list is empty only if a quorum has
+    /// answered, and has no record.
     Got(QueryId, Result<Listing<Record>, QueryError>),
     /// A [`watch`](super::Endpoint::watch) has read these live records for the first time, or other
     /// records than before, or the completeness of the list has changed. The list is empty after a
-    /// deletion or an expiry. After an error the watch continues.
+    /// deletion or an expiry. After an error the watch continues, and reports its next list.
     Changed(QueryId, Result<Listing<Record>, QueryError>),
     /// [`put`](super::Endpoint::put), [`put_pair`](super::Endpoint::put_pair) or
     /// [`delete_pair`](super::Endpoint::delete_pair) has ended.
-    Put(QueryId, Result<Stored<A>, PutError>),
+    Put(QueryId, Result<Written<A>, PutError>),
     /// The last contact has left the routing table. Bootstrap again, with pauses, until that
     /// succeeds. This also happens to the first node of a network, so each node should remember
     /// some contacts.

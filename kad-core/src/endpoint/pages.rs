@@ -241,6 +241,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+    use crate::protocol::Coverage;
     use crate::{Contact, Duration, Key, Keypair, Record, Verdict};
 
     const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
@@ -294,7 +295,7 @@ mod tests {
         let read = crate::query::task::record_query(record.key(), Kind::Signed);
         let closer = vec![Contact::new(crate::NodeId::default(), 1_u32); 20];
         let whole = Response::Values {
-            is_partial: false,
+            coverage: Coverage::Full,
             found: vec![Found::Record(record)],
             next: None,
             closer: closer.clone(),
@@ -334,7 +335,7 @@ mod tests {
                 .on_response(
                     page,
                     Response::Values {
-                        is_partial: false,
+                        coverage: Coverage::Full,
                         found,
                         next,
                         closer,

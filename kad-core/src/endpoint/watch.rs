@@ -45,6 +45,11 @@ impl Watch {
         self.due = now + self.interval;
     }
 
+    /// A read has failed. The next list is reported in any case, which shows the recovery.
+    pub(super) fn on_error(&mut self) {
+        self.reported = None;
+    }
+
     /// Takes the records of a read. Returns the live records if they, or the completeness of the
     /// list, have changed.
     pub(super) fn update(
@@ -75,6 +80,7 @@ impl Watch {
         };
         let is_reported = self.reported.as_ref().is_some_and(|reported| {
             reported.is_complete == live.is_complete
+                && reported.is_confirmed == live.is_confirmed
                 && reported.len() == live.len()
                 && reported.iter().zip(live.iter()).all(is_same)
         });

@@ -154,7 +154,9 @@ impl<A: Address> Kademlia<A> {
             self.forwarding
                 .get_or_insert_default()
                 .grant(slot.key, self.config.replicas(record.replicas()));
+            return Ok(slot);
         }
+
         let versions = admitted.iter().filter(|(_, other)| *other == slot).count();
         if versions
             < self

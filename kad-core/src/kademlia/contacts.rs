@@ -36,7 +36,18 @@ impl<A: Address> Kademlia<A> {
                 self.end_request(handle, RequestEnd::Cancelled);
             }
         }
+        let has_restarted = !client_mode
+            && self.membership.is_released(from.id)
+            && self.table.get(from.id).is_none();
+        if has_restarted {
+            // Requests to its earlier process would block the next PING, and then time out.
+            for handle in self.requests.to(from, |_| true) {
+                self.end_request(handle, RequestEnd::Late);
+            }
+            self.membership.on_present(from.id);
+        }
         self.liveness.mark_alive(from, self.now.monotonic);
+
         // Lookups skip a contact that has failed, until it answers again.
         let known = self.table.get(from.id);
         let has_failed = known.is_some_and(|entry| entry.contact == from && entry.failures > 0);
@@ -54,6 +65,7 @@ impl<A: Address> Kademlia<A> {
     fn on_client_request(&mut self, from: &Contact<A>) {
         self.requests.set_client_mode(from.id, true);
         if self.is_in_table(from) || self.table.get(from.id).is_none() {
+            self.on_peer_stopped(from.id);
             // An id without a contact may be waiting as a replacement.
             self.remove_contact(from.id);
         }
@@ -170,6 +182,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn on_removed(&mut self, id: NodeId, promoted: Option<Contact<A>>) {
+        self.membership.on_absent(id, self.now.monotonic);
         self.report_removed(id);
         if let Some(promoted) = promoted {
             self.report_added(promoted.clone());
@@ -192,8 +205,10 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn report_added(&mut self, contact: Contact<A>) {
+        self.membership.on_present(contact.id);
         self.stats.contacts_added += 1;
-        self.emit(Event::ContactAdded(contact));
+        self.emit(Event::ContactAdded(contact.clone()));
+        self.ask_new_contact_for_count(contact);
         self.repair_after_arrival();
     }
 

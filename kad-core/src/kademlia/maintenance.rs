@@ -88,6 +88,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn on_bootstrap_ended(&mut self, query: &Query<A>) {
+        self.end_join();
         self.maintenance.start_filling();
         self.pause_after(query);
     }

@@ -1,9 +1,8 @@
 //! Queries, from a command to its event.
 //!
 //! A query ends in [`Kademlia::finish`] when its task returns [`QueryAction::Finish`], usually
-//! because its lookup is done (`lookup.rs`), or after [`QUERY_TIMEOUT`]. Requests that write,
-//! offer, compare or fetch records restart that timeout when they are answered; FIND_NODE and
-//! FIND_VALUE do not. The application can also cancel a query.
+//! because its lookup is done (`lookup.rs`), or after [`QUERY_TIMEOUT`]. Responses restart that
+//! timeout only for transfers. The application can also cancel a query.
 
 use alloc::vec::Vec;
 
@@ -15,9 +14,10 @@ use super::timers::Timer;
 use crate::driver::config::QUERY_TIMEOUT;
 use crate::driver::input::{MAX_BULK, MAX_SEEDS};
 use crate::driver::output::Origin;
-use crate::lookup::Lookup;
+use crate::lookup::{Lookup, Seed};
+use crate::operation::{Search, Write};
 use crate::protocol::call::Call;
-use crate::protocol::message::{Request, Want};
+use crate::protocol::message::{FindValue, Request, Want};
 use crate::query::outcome::{Finished, QueryStats};
 use crate::query::requests::{OFFER_TIMEOUT, RequestState};
 use crate::query::task::{QueryAction, record_query};
@@ -26,14 +26,12 @@ use crate::query::{
     StoreTask, Task,
 };
 use crate::replication::replicas::Payload;
-use crate::replication::{
-    AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish, holders,
-};
+use crate::replication::{AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
 use crate::routing::density::SybilDefence;
 use crate::routing::maintenance::first_sparse_bucket;
 use crate::slab::Handle;
 use crate::{
-    Address, Command, Contact, Duration, Event, Key, Kind, NetworkKind, QueryError, QueryId, Read,
+    Address, Command, Contact, Duration, Event, Key, NetworkKind, QueryError, QueryId, Read,
     StoreOp, Subkey,
 };
 
@@ -46,9 +44,15 @@ const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 const LARGE_READ_CHOICES: usize = 2;
 
 impl<A: Address> Kademlia<A> {
+    /// The number of commands whose events the application waits for.
+    pub(crate) fn running_commands(&self) -> usize {
+        let awaited = self.queries.values().filter(|query| query.is_awaited());
+        let ids = awaited.filter_map(|query| query.id);
+        ids.filter(|&id| !self.operations.contains(id)).count() + self.operations.commands()
+    }
+
     pub(super) fn on_command(&mut self, id: QueryId, command: Command<A>) {
-        let running = self.queries.values().filter(|query| query.is_awaited());
-        if running.count() >= self.config.max_queries {
+        if self.running_commands() >= self.config.max_queries {
             return self.emit(too_many(id, &command));
         }
         let k = self.config.k;
@@ -89,30 +93,51 @@ impl<A: Address> Kademlia<A> {
                     Some(self.lookup(key, k, alpha)),
                 )
             }
-            Command::FindValue { key, kind, read } => {
-                let (task, lookup) = self.read(key, kind, read);
-                (Task::FindValue(task), Some(lookup))
+            Command::Get {
+                key,
+                kind,
+                read,
+                quorum,
+            } => {
+                return self.start_get(
+                    id,
+                    Search {
+                        key,
+                        kind,
+                        read,
+                        quorum,
+                    },
+                );
             }
+            Command::Put {
+                draft,
+                options,
+                writer,
+            } => return self.start_put(id, draft, options, writer, None),
+            Command::PutMany {
+                drafts,
+                options,
+                writer,
+            } => return self.start_batch(id, drafts, options, &writer),
             Command::Store {
                 record,
                 expected,
                 republish,
-                quorum,
+                wait,
             } => {
-                let lookup =
-                    self.write_lookup(record.key(), self.config.replicas(record.replicas()));
-                let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
-                let task = StoreTask::new(
-                    record,
-                    expected,
-                    StoreReason::Publish { republish },
-                    &policy,
-                    quorum,
+                return self.start_write(
+                    id,
+                    Write {
+                        record,
+                        expected,
+                        republish,
+                        wait,
+                    },
                 );
-                (Task::Store(task), Some(lookup))
             }
             Command::StoreMany { records, republish } => {
-                self.bulk_write(records.into_iter().map(Payload::Record), republish)
+                let payloads = records.into_iter().map(Payload::Record);
+                return self.start_bulk_write(id, payloads, republish);
             }
             Command::ExtendTtl {
                 keys,
@@ -124,10 +149,11 @@ impl<A: Address> Kademlia<A> {
                     replicas,
                     expiry,
                 };
-                self.bulk_write(keys.into_iter().map(extension), false)
+                return self.start_bulk_write(id, keys.into_iter().map(extension), false);
             }
             Command::Bootstrap { mut contacts } => {
                 contacts.truncate(MAX_SEEDS);
+                self.on_bootstrap_started(&contacts);
                 let lookup = self.own_lookup(alpha, contacts);
                 (Task::Bootstrap(Bootstrap::default()), Some(lookup))
             }
@@ -163,20 +189,41 @@ impl<A: Address> Kademlia<A> {
         Task::Single(SingleRequest::new(self.local_id(), contact, request))
     }
 
-    fn bulk_write(
-        &mut self,
-        payloads: impl Iterator<Item = Payload>,
-        republish: bool,
-    ) -> (Task<A>, Option<Lookup<A>>) {
-        let mut payloads = payloads.take(MAX_BULK).peekable();
-        let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
-        let (region, lookup) =
-            self.bulk_lookup(payloads.peek().map_or_else(Key::default, Payload::key));
-        let task = Publish::for_application(region, payloads, republish, policy);
-        (Task::Publish(task), Some(lookup))
+    pub(super) fn start_write(&mut self, id: QueryId, write: Write) {
+        let key = write.record.key();
+        let lookup = self.write_lookup(key, self.config.replicas(write.record.replicas()));
+        let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
+        let reason = StoreReason::Publish {
+            republish: write.republish,
+        };
+        let task = StoreTask::new(write.record, write.expected, reason, &policy)
+            .for_application(write.wait, self.voters(key));
+        self.start(Some(id), Task::Store(task), Some(lookup));
     }
 
-    fn read(&mut self, key: Key, kind: Kind, read: Read) -> (FindValueTask<A>, Lookup<A>) {
+    pub(super) fn start_bulk_write(
+        &mut self,
+        id: QueryId,
+        payloads: impl Iterator<Item = Payload>,
+        republish: bool,
+    ) {
+        let mut payloads = payloads.take(MAX_BULK).peekable();
+        let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
+        let first = payloads.peek().map_or_else(Key::default, Payload::key);
+        let (region, lookup) = self.bulk_lookup(first);
+
+        let mut task = Publish::for_application(region, payloads, republish, policy);
+        task.voters = self.voters(lookup.target());
+        self.start(Some(id), Task::Publish(task), Some(lookup));
+    }
+
+    pub(super) fn start_read(&mut self, id: QueryId, search: Search) {
+        let Search {
+            key,
+            kind,
+            read,
+            quorum,
+        } = search;
         let mut request = record_query(key, kind);
         if kind.has_subkeys() {
             // Without a random start, all readers would find the smallest subkeys.
@@ -194,19 +241,46 @@ impl<A: Address> Kademlia<A> {
             // request finds a fast holder.
             _ => config.parallelism_near = self.config.alpha + 1,
         }
-        let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
-        let task = FindValueTask::new(request, read, defence).for_application(ReadPolicy {
-            k: self.config.k,
-            holder_id: self.holder_id(),
-            reach: holders::reach(self.config.k),
-            quorum: self.config.read_quorum(),
-            kind: self.config.network_kind,
-        });
+
+        let task = self.read_task(request, read, Some(id), quorum);
         let mut lookup = self.lookup_with(key, config, Vec::new());
         if read == Read::First {
             lookup.ask_one_first();
         }
-        (task, lookup)
+        self.start(Some(id), task, Some(lookup));
+    }
+
+    pub(super) fn read_task(
+        &mut self,
+        request: FindValue,
+        read: Read,
+        operation: Option<QueryId>,
+        quorum: Option<usize>,
+    ) -> Task<A> {
+        let k = self.config.k;
+        let defence = SybilDefence::new(request.key, k, self.density().for_sybil_defence());
+        let policy = ReadPolicy {
+            operation,
+            holder_id: self.holder_id(),
+            coverage: self.coverage(request.kind),
+            quorum,
+            k,
+            kind: self.config.network_kind,
+        };
+        let voters = self.voters(request.key);
+        Task::FindValue(FindValueTask::new(request, read, defence, policy, voters))
+    }
+
+    /// Lets a read that lacks its quorum ask all nodes that count for the quorum.
+    fn add_known_nodes(&mut self, handle: Handle) {
+        let late = self.late_storing_nodes();
+        let contacts = self.table.contacts().map(|entry| Seed {
+            contact: entry.contact.clone(),
+            rtt: entry.rtt,
+        });
+        if let Some(lookup) = &mut self.queries[handle].lookup {
+            lookup.add_seeds(contacts.chain(late));
+        }
     }
 
     /// Starts a query: of the application if it has an id, else of this node.
@@ -222,6 +296,7 @@ impl<A: Address> Kademlia<A> {
     /// requests in flight, and each iteration sends one, starts a lookup, or stops, so the work of
     /// one call is bounded.
     pub(super) fn advance(&mut self, handle: Handle) {
+        self.update_cluster_size(handle);
         self.report_quorum(handle);
         while let Some(query) = self.queries.get_mut(handle) {
             match query.next() {
@@ -287,6 +362,7 @@ impl<A: Address> Kademlia<A> {
                 QueryAction::FindNodesOf(region) => {
                     self.queries[handle].lookup = Some(self.census_lookup(region));
                 }
+                QueryAction::AddKnownNodes => self.add_known_nodes(handle),
                 QueryAction::Wait => return,
                 QueryAction::Finish => return self.finish(handle),
             }
@@ -316,6 +392,7 @@ impl<A: Address> Kademlia<A> {
         {
             let contacts = self.table.len();
             self.emit(Event::Joined { contacts });
+            self.end_join();
         }
     }
 
@@ -349,7 +426,8 @@ impl<A: Address> Kademlia<A> {
                 .iter()
                 .filter_map(|&request| self.requests.get(request));
             let is_queued = requests.any(|request| request.state == RequestState::Sending);
-            if !is_queued || matches!(query.task, Task::Call(_)) {
+            let may_wait = matches!(query.task, Task::Store(_)) || !query.has_fixed_deadline();
+            if !is_queued || !may_wait {
                 query.stats.timed_out = true;
                 return self.finish(handle);
             }
@@ -389,21 +467,20 @@ impl<A: Address> Kademlia<A> {
     /// Notifies the application once a quorum of peers holds its record. The query continues in the
     /// background, unless too many queries are running.
     fn report_quorum(&mut self, handle: Handle) {
-        let storing_nodes = self.count_storing_nodes();
         if let Some(query) = self.queries.get_mut(handle)
             && !query.is_reported
-            && query.has_quorum(storing_nodes)
-            && let Some(event) = query.event(self.table.len(), storing_nodes, self.now.monotonic)
+            && query.has_quorum()
+            && let Some(event) = query.event(self.table.len(), false, self.now.monotonic)
         {
             query.is_reported = true;
-            self.emit(event);
+            self.report(event);
             if self.queries.len() > self.config.max_queries.saturating_mul(2) {
                 self.finish(handle);
             }
         }
     }
 
-    pub(super) fn on_cancel(&mut self, id: QueryId) {
+    pub(super) fn cancel_query(&mut self, id: QueryId) {
         let found = self
             .queries
             .find(|query| query.id == Some(id) && query.is_awaited());
@@ -419,14 +496,10 @@ impl<A: Address> Kademlia<A> {
         };
         match (
             query.is_reported,
-            query.event(
-                self.table.len(),
-                self.count_storing_nodes(),
-                self.now.monotonic,
-            ),
+            query.event(self.table.len(), true, self.now.monotonic),
         ) {
-            (false, Some(event)) => self.emit(event),
-            (true, Some(Event::Stored(finished))) if finished.result.is_ok() => {
+            (false, Some(event)) => self.report(event),
+            (true, Some(Event::Stored(finished))) => {
                 self.emit(Event::Placed(finished));
             }
             _ => {}
@@ -458,6 +531,7 @@ impl<A: Address> Kademlia<A> {
                 }
             }
             Task::AntiEntropy(task) if is_own => self.on_fetched(task),
+            Task::Single(_) if is_own => self.on_size_reported(),
             Task::Census(task) => self.on_census(task),
             Task::IncomingOffer(task) => self.answer_offer(task),
             Task::Bootstrap(_) => self.on_bootstrap_ended(&query),
@@ -473,8 +547,8 @@ impl<A: Address> Kademlia<A> {
 
 /// The event of a command that is refused because too many queries are running.
 fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
-    fn refused<T>(query: QueryId) -> Finished<T> {
-        let result = Err(QueryError::TooMany);
+    fn refused<T, E: From<QueryError>>(query: QueryId) -> Finished<T, E> {
+        let result = Err(QueryError::TooMany.into());
         let stats = QueryStats::default();
         Finished {
             query,
@@ -488,7 +562,9 @@ fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
         }
         Command::Trace { .. } => Event::Traced(refused(query)),
         Command::Locate { .. } => Event::Located(refused(query)),
-        Command::FindValue { .. } => Event::Found(refused(query)),
+        Command::Put { .. } => Event::Written(refused(query)),
+        Command::PutMany { .. } => Event::WrittenMany(refused(query)),
+        Command::Get { .. } => Event::Found(refused(query)),
         Command::Store { .. } => Event::Stored(refused(query)),
         Command::StoreMany { .. } | Command::ExtendTtl { .. } => Event::StoredMany(refused(query)),
         Command::Bootstrap { .. } => Event::Bootstrapped(refused(query)),

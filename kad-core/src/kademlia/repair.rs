@@ -9,6 +9,7 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
+use super::voters::Records;
 use crate::query::outcome::{Repaired, ReplicaCensus};
 use crate::query::{Query, Task};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner, holders};
@@ -139,6 +140,9 @@ impl<A: Address> Kademlia<A> {
 
     /// The first half of a repair has ended.
     pub(super) fn on_fetched(&mut self, task: &AntiEntropy<A>) {
+        if task.is_complete() && !self.table.is_empty() {
+            self.join.records = Records::Fetched;
+        }
         self.replication.has_repaired |= task.is_useful();
         self.replication.has_fetched_all = task.is_complete();
         self.replication.has_made_progress = task.transferred() > 0;

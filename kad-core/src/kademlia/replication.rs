@@ -19,7 +19,6 @@ use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
     URGENT_TTL, holders, max_due_time,
 };
-use crate::routing::density::SybilDefence;
 use crate::{Address, Duration, Event, Key, Read, Record, StoreOp, UnixTime};
 
 /// Expired records removed at a time; if there are more, the next batch follows immediately.
@@ -130,7 +129,7 @@ impl<A: Address> Kademlia<A> {
         let replicas = self.config.replicas(record.replicas());
         let lookup = self.write_lookup(record.key(), replicas);
         let policy = self.policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
-        let task = StoreTask::new(record, None, StoreReason::Republish, &policy, usize::MAX);
+        let task = StoreTask::new(record, None, StoreReason::Republish, &policy);
         self.stats.replications += 1;
         self.start(None, Task::Store(task), Some(lookup));
     }
@@ -159,11 +158,20 @@ impl<A: Address> Kademlia<A> {
     /// stores that version here. Otherwise the old version would return once the newer one has
     /// expired.
     fn refetch(&mut self, Slot { key, kind, .. }: Slot) {
-        let read = Read::Quorum(self.config.read_quorum());
-        let defence = SybilDefence::new(key, self.config.k, self.density().for_sybil_defence());
-        let task = FindValueTask::new(record_query(key, kind), read, defence);
+        let task = self.read_task(record_query(key, kind), Read::Quorum, None, None);
         let lookup = self.maintenance_lookup(key, self.config.k);
-        self.start(None, Task::FindValue(task), Some(lookup));
+        self.start(None, task, Some(lookup));
+    }
+
+    /// Stores a version that this node has seen, and that a quorum of its holders lacks.
+    pub(super) fn restore_version(&mut self, record: Record) {
+        if self.queries.len() >= self.config.max_queries.saturating_mul(2) {
+            return;
+        }
+        let lookup = self.write_lookup(record.key(), self.config.k);
+        let policy = self.policy(usize::MAX, usize::MAX);
+        let task = StoreTask::new(record, None, StoreReason::Repair, &policy);
+        self.start(None, Task::Store(task), Some(lookup));
     }
 
     /// Returns when leased records are due next, and makes sure that a scan finds them in time.
@@ -211,7 +219,6 @@ impl<A: Address> Kademlia<A> {
             network_size: self.density().for_sybil_defence(),
             bytes_in_flight,
             offer_threshold,
-            quorum: self.config.write_quorum(),
         }
     }
 

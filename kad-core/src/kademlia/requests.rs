@@ -303,7 +303,11 @@ impl<A: Address> Kademlia<A> {
                 self.peer_failed(&request.contact, request.referrers);
             }
             RequestEnd::Refused | RequestEnd::Invalid => self.peer_refused(id),
-            RequestEnd::NotAServer | RequestEnd::NotAdmitted | RequestEnd::Excluded => {
+            RequestEnd::NotAServer => {
+                self.on_peer_stopped(id);
+                self.remove_contact(id);
+            }
+            RequestEnd::NotAdmitted | RequestEnd::Excluded => {
                 self.remove_contact(id);
             }
             RequestEnd::Late | RequestEnd::NotSent | RequestEnd::UplinkStalled => {}
@@ -340,6 +344,7 @@ impl<A: Address> Kademlia<A> {
                 lookup.on_rejection(&request.contact);
             }
             query.on_failure(id);
+            self.on_voter_failed(handle, &request.contact, end);
             self.advance(handle);
         }
         if end == RequestEnd::TimedOut && request.is_probe() {

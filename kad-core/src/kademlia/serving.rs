@@ -8,8 +8,8 @@ use super::store::{Deferred, Purpose};
 use crate::limits::source::Source;
 use crate::protocol::call::CallAnswer;
 use crate::protocol::message::{
-    Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response, Space,
-    Want,
+    Coverage, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response,
+    Space, Want,
 };
 use crate::query::task::record_query;
 use crate::replication::summary::Segment;
@@ -85,7 +85,7 @@ impl<A: Address> Kademlia<A> {
                 let response = Response::Values {
                     found: Vec::new(),
                     next: None,
-                    is_partial: false,
+                    coverage: Coverage::Full,
                     closer: Vec::new(),
                 };
                 return self.respond(reply_to, response);
@@ -143,7 +143,7 @@ impl<A: Address> Kademlia<A> {
                 StoreReply::Found {
                     mut found,
                     next,
-                    is_partial,
+                    coverage,
                 },
             ) => {
                 found.truncate(MAX_RECORDS);
@@ -158,7 +158,7 @@ impl<A: Address> Kademlia<A> {
                 Response::Values {
                     found,
                     next,
-                    is_partial,
+                    coverage: self.coverage(query.kind).and(coverage),
                     closer,
                 }
             }
@@ -168,7 +168,7 @@ impl<A: Address> Kademlia<A> {
             }
             (Deferred::Fetch, StoreReply::Fetched { records, .. }) => Response::Fetched { records },
             (Deferred::Space, StoreReply::Space(free)) => {
-                let storing_nodes = u8::try_from(self.count_for_peers()).unwrap_or(u8::MAX);
+                let storing_nodes = u8::try_from(self.count_to_report()).unwrap_or(u8::MAX);
                 Response::Space(Space {
                     free,
                     storing_nodes,

@@ -6,11 +6,12 @@ use super::Kademlia;
 use crate::driver::config::QUERY_TIMEOUT;
 use crate::driver::output::Origin;
 use crate::limits::source::Source;
+use crate::operation::Reply;
 use crate::protocol::message::{FindValue, StoreEntry};
 use crate::record::Slot;
 use crate::slab::Handle;
 use crate::{
-    Address, Contact, Instant, Key, Output, ReplyId, StoreId, StoreOp, StoreReply, Verdict,
+    Address, Contact, Instant, Key, Output, QueryId, ReplyId, StoreId, StoreOp, StoreReply, Verdict,
 };
 
 /// Operations that fail immediately for lack of a reply; further ones fail a minute later.
@@ -27,6 +28,7 @@ pub(super) struct PendingStoreOp<A> {
 #[derive(Debug)]
 pub(super) enum Purpose<A> {
     Query(Handle),
+    Operation(QueryId),
     /// A request of this peer.
     Serve(Contact<A>, ReplyId, Deferred),
     /// Reading due records.
@@ -98,6 +100,7 @@ impl<A: Address> Kademlia<A> {
                 let response = self.deferred_response(&from, deferred, reply);
                 self.respond(reply_to, response);
             }
+            Purpose::Operation(id) => self.operations.replies.push_back((id, Reply::Store(reply))),
             Purpose::Scan => self.on_scanned(reply.into_due()),
             Purpose::Refetched => self.continue_scan(reply.has_stored()),
             Purpose::Expire if matches!(reply, StoreReply::Expired { more: true }) => self.expire(),

@@ -5,17 +5,14 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Seed;
-use crate::protocol::message::{Rejection, Request, Response};
+use crate::protocol::message::{Coverage, Rejection, Request, Response};
+use crate::quorum::membership::VANISHED_FOR;
 use crate::replication::storing_nodes::{StoringNode, StoringNodes};
 use crate::{Address, Contact, Duration, Event, NetworkKind, NodeId, Verdict};
 
 /// Writes still ask a storing node for this time after its last response, although it has missed
 /// its PINGs: a busy machine misses two of them within a second.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
-
-/// A private network does not count an absent node, but pings it for this time, so that the two
-/// sides of a partition find each other.
-const FORGET_AFTER_IN_PRIVATE_NETWORK: Duration = Duration::from_secs(3600);
 
 impl<A: Address> Kademlia<A> {
     /// Starts with the [`storing_nodes`](Self::storing_nodes) of the last run. Has no effect in an
@@ -101,6 +98,32 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
+    /// The number of storing nodes that count for a quorum, if this node knows more than its
+    /// routing table shows.
+    pub(super) fn count_for_quorums(&self) -> usize {
+        let own = match self.config.network_kind {
+            NetworkKind::Cluster => self.count_storing_nodes(),
+            NetworkKind::Private | NetworkKind::Open => 0,
+        };
+        // A report still holds after its peer has failed, as this node may be on the small side
+        // now.
+        let reported = self
+            .storing_nodes
+            .reported()
+            .filter(|_| self.relies_on_peers());
+        reported.map_or(own, |(count, _)| count.max(own))
+    }
+
+    /// The number in a response to SPACE. A node that is cut off is not a quorum for its clients
+    /// either.
+    pub(super) fn count_to_report(&self) -> usize {
+        let count = self.count_for_peers();
+        let is_cut_off = count == 1
+            && self.config.network_kind == NetworkKind::Private
+            && self.absence().is_some();
+        count + usize::from(is_cut_off)
+    }
+
     /// The number of storing nodes that a peer counts, and that this storing node has never met: they
     /// have been down since this node was set up.
     fn count_unmet(&self) -> usize {
@@ -118,24 +141,28 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// The greatest number of storing nodes that an answering peer has reported.
-    fn count_of_peers(&self) -> Option<usize> {
+    pub(super) fn count_of_peers(&self) -> Option<usize> {
         let (count, peer) = self.storing_nodes.reported()?;
         self.is_answering(peer).then_some(count)
     }
 
     /// A node that stores nothing is not notified when a machine leaves, and a new client has met no
     /// machine that is down, so both take the number of storing nodes from a peer.
-    fn relies_on_peers(&self) -> bool {
+    pub(super) fn relies_on_peers(&self) -> bool {
         self.client_mode || !self.config.stores
     }
 
     /// Learns from a response whether its peer stores records.
     pub(super) fn track_storing_node(&mut self, from: &Contact<A>, response: &Response<A>) {
-        if self.config.network_kind == NetworkKind::Open || from.id == self.local_id() {
+        if from.id == self.local_id() {
             return;
         }
         let is_storing = match response {
-            Response::Rejected(Rejection::StoresNothing) => return self.forget(from.id),
+            Response::Rejected(Rejection::StoresNothing)
+            | Response::Values {
+                coverage: Coverage::StoresNothing,
+                ..
+            } => return self.forget(from.id),
             Response::Stored { verdicts, .. } if verdicts.contains(&Verdict::StoresNothing) => {
                 return self.forget(from.id);
             }
@@ -145,6 +172,13 @@ impl<A: Address> Kademlia<A> {
             Response::Space(_) | Response::Compared { .. } => true,
             _ => false,
         };
+        if is_storing {
+            self.membership.on_present(from.id);
+        }
+        if self.config.network_kind == NetworkKind::Open {
+            return;
+        }
+
         if self.storing_nodes.on_response(from, is_storing, self.now) {
             self.emit(Event::StoringNodesChanged);
         }
@@ -182,6 +216,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
+        self.release(id);
         if self.storing_nodes.forget(id, self.now.monotonic) {
             self.emit(Event::StoringNodesChanged);
         }
@@ -191,7 +226,7 @@ impl<A: Address> Kademlia<A> {
     /// announce its return, and a first node that was set up again knows no other. A private network
     /// also forgets the nodes that have been absent for long.
     pub(super) fn check_storing_nodes(&mut self) {
-        let last_seen = self.now.unix - FORGET_AFTER_IN_PRIVATE_NETWORK;
+        let last_seen = self.now.unix - VANISHED_FOR;
         if self.config.network_kind == NetworkKind::Private
             && self.storing_nodes.expire(last_seen, self.now.monotonic)
         {
@@ -207,18 +242,46 @@ impl<A: Address> Kademlia<A> {
     /// Asks the answering storing nodes how many nodes they count, until none of them counts more
     /// than this node has met. A repair asks too, but seldom, and only once this node has records.
     fn ask_for_counts(&mut self) {
-        let own = self.count_for_peers();
-        let is_settled = self.count_of_peers().is_some_and(|count| count <= own);
-        if !self.may_have_unmet_nodes() || is_settled {
+        let relies_on_peers = self.relies_on_peers();
+        if !relies_on_peers && !self.may_have_unmet_nodes() {
             return;
         }
+
+        let own = if relies_on_peers {
+            self.count_answering()
+        } else {
+            self.count_for_peers()
+        };
+        let is_settled = self.count_of_peers().is_some_and(|count| count <= own);
+        // A node that stores nothing is not notified of new machines, so it keeps asking one peer.
+        let wanted = if is_settled {
+            usize::from(relies_on_peers)
+        } else {
+            usize::MAX
+        };
+
         let all = self.storing_nodes().iter();
-        let answering = all.filter(|node| self.is_answering(node.contact.id));
+        let answering = all
+            .filter(|node| self.is_answering(node.contact.id))
+            .take(wanted);
         let contacts: Vec<_> = answering.map(|node| node.contact.clone()).collect();
         for contact in contacts {
-            let task = self.single(contact, Request::Space);
-            self.start(None, task, None);
+            self.ask_for_count(contact);
         }
+    }
+
+    /// A node that stores nothing has no other way to learn that a small cluster has grown.
+    pub(super) fn ask_new_contact_for_count(&mut self, contact: Contact<A>) {
+        let is_small_cluster =
+            self.config.network_kind == NetworkKind::Cluster && self.table.len() <= self.config.k;
+        if is_small_cluster && self.relies_on_peers() {
+            self.ask_for_count(contact);
+        }
+    }
+
+    pub(super) fn ask_for_count(&mut self, contact: Contact<A>) {
+        let task = self.single(contact, Request::Space);
+        self.start(None, task, None);
     }
 
     /// The storing nodes that have failed within the [`GRACE_PERIOD`] and that no other node can

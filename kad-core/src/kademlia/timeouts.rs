@@ -44,6 +44,11 @@ impl<A: Address> Kademlia<A> {
             return;
         };
         let before = request.state;
+        let is_response = sent && before != RequestState::Sending;
+        if is_response && !request.kind.has_large_response() {
+            return;
+        }
+
         if !sent {
             request.state = RequestState::Sending;
         } else if before == RequestState::Sending {
@@ -60,8 +65,9 @@ impl<A: Address> Kademlia<A> {
         self.timers
             .set(Timer::Request(handle), request.next_deadline());
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
-            // The application's query has a fixed deadline.
-            if request.kind != RequestKind::Call {
+            // The time that records wait for the uplink of this node says nothing about peers.
+            let is_own_delay = !is_response && request.kind.transfer() == Some(Direction::ToPeer);
+            if is_own_delay || !query.has_fixed_deadline() {
                 query.timeout_from = now;
             }
             if query.is_large_read() {
@@ -75,9 +81,9 @@ impl<A: Address> Kademlia<A> {
         }
         let peer = request.contact.id;
         let was_unresponsive = request.was_unresponsive;
-        let is_response = sent && before != RequestState::Sending;
+        let query = request.query;
         if is_response && request.kind == RequestKind::Call {
-            self.requests.on_answer_progress(now);
+            self.requests.on_answer_progress(query, now);
         } else if is_response && request.kind.transfer() == Some(Direction::FromPeer) {
             self.requests
                 .on_transfer_progress(peer, Direction::FromPeer, now);
@@ -274,8 +280,9 @@ impl<A: Address> Kademlia<A> {
             .get(query_handle)
             .is_some_and(|query| query.id.is_some())
         {
-            self.probe(contact);
+            self.probe(contact.clone());
         }
+        self.on_voter_failed(query_handle, &contact, RequestEnd::Late);
         self.stats.failures += 1;
         if let Some(query) = self.queries.get_mut(query_handle) {
             query.requests.retain(|&other| other != handle);

@@ -6,13 +6,14 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use crate::slab::Handle;
-use crate::{Duration, Instant};
+use crate::{Duration, Instant, QueryId};
 
 /// What a deadline is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Request(Handle),
     Query(Handle),
+    Operation(QueryId),
     /// Bucket refreshes, PINGs, replication and expiry.
     Maintenance,
 }

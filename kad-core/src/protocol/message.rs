@@ -262,9 +262,8 @@ pub enum Response<A, R = Record> {
         found: Vec<Found<R>>,
         /// The subkey after which the next page starts; `None` if this is the last one.
         next: Option<Subkey>,
-        /// Whether the key has records that no page of this holder has: the holder had no space for
-        /// them, or the driver of the requester could not validate them yet.
-        is_partial: bool,
+        /// What the response proves about records that it lacks.
+        coverage: Coverage,
         /// Contacts closer to the key. May be empty if there are records.
         closer: Vec<Contact<A>>,
     },
@@ -313,6 +312,37 @@ impl<A, R> Response<A, R> {
             | Self::Fetched { .. }
             | Self::Space(_)
             | Self::Rejected(_) => None,
+        }
+    }
+}
+
+/// What a response to FIND_VALUE proves about the records that it lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub enum Coverage {
+    /// The node knows of no further record under the key.
+    Full,
+    /// The node had no space for a subkey or for a newer version, which the next nodes may hold.
+    Partial,
+    /// The node has not finished its first repair, so it may lack earlier records.
+    Joining,
+    /// The node does not store this kind of record.
+    UnknownKind,
+    /// The node stores nothing for others.
+    StoresNothing,
+    /// The driver of the requester has removed a record that it cannot validate yet. Peers do not
+    /// send this value.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    Postponed,
+}
+
+impl Coverage {
+    /// Combines the coverage of a node with the coverage of its store for one key.
+    pub(crate) const fn and(self, of_key: Self) -> Self {
+        match (self, of_key) {
+            (_, Self::Postponed) | (Self::Full | Self::Joining, Self::Partial) => of_key,
+            _ => self,
         }
     }
 }

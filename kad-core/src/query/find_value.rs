@@ -1,22 +1,24 @@
 //! Reading: FIND_VALUE at the nodes on the way to a key, until there are enough results.
 
+mod confirmation;
 mod versions;
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use self::versions::{HolderSet, Versions};
-use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step};
-use crate::protocol::message::{FindValue, Found, MAX_RECORDS, Request, Response, Want};
+use crate::protocol::message::{Coverage, FindValue, Found, MAX_RECORDS, Request, Response, Want};
 use crate::query::outcome::{self, Holder};
 use crate::query::task::{
     InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask,
 };
+use crate::quorum::{Voters, read_quorum};
 use crate::replication::holders;
 use crate::routing::density::SybilDefence;
 use crate::{
-    Address, Contact, Event, Kind, NetworkKind, NodeId, Read, Record, StoreOp, StoreReply, Subkey,
+    Address, Contact, Event, Kind, NetworkKind, NodeId, QueryError, QueryId, Read, Record, StoreOp,
+    StoreReply, Subkey,
 };
 
 /// The most holders that a read reports; enough for the k closest and those that were asked on the
@@ -37,20 +39,25 @@ const DEFENCE_PARALLELISM: usize = 3;
 /// The most records that one read sends to holders of older versions.
 const MAX_REPAIRS: usize = 8;
 
-/// Subnets of holders that contribute to a list of providers, so that a single holder cannot
-/// choose all of it.
-const PROVIDER_SOURCES: usize = 3;
+/// While too few nodes near a key have finished their first repair, a read asks up to 8 k nodes.
+/// Nodes beyond that rank refuse the records of the key.
+const JOINING_REACH_FACTOR: usize = 8;
 
-/// The node that reads for its application.
-#[derive(Debug, Clone, Copy, Default)]
+/// The most answers that a read remembers; further answers do not count for its quorum.
+const MAX_ANSWERS: usize = 512;
+
+/// The node that reads, and the purpose of the read.
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadPolicy {
+    /// The operation of the application; `None` if the node reads for itself.
+    pub(crate) operation: Option<QueryId>,
     /// This node's id, if this node stores for others: only then its own replica counts for a
     /// quorum.
     pub(crate) holder_id: Option<NodeId>,
-    /// The number of nodes that are asked if the first k have no record, or have refused records.
-    pub(crate) reach: usize,
-    /// The holders of which at least one has each successful write.
-    pub(crate) quorum: usize,
+    /// What an answer of the local store proves.
+    pub(crate) coverage: Coverage,
+    /// The number of answers that confirm the read, if it is not the default.
+    pub(crate) quorum: Option<usize>,
     pub(crate) k: usize,
     pub(crate) kind: NetworkKind,
 }
@@ -69,7 +76,13 @@ pub(crate) struct FindValueTask<A> {
     request: FindValue,
     read: Read,
     policy: ReadPolicy,
-    for_application: bool,
+    voters: Voters,
+    /// The peers that have answered.
+    answers: BTreeMap<NodeId, (Contact<A>, Coverage)>,
+    /// The answer of the local store; `None` if the store has failed.
+    local_answer: Option<Coverage>,
+    /// Whether all known nodes were added to the lookup.
+    has_all_seeds: bool,
     /// Whether the read has continued beyond the first k nodes, which were not a Sybil cluster.
     is_widened: bool,
     local: LocalOp,
@@ -104,13 +117,21 @@ struct Page {
 }
 
 impl<A: Address> FindValueTask<A> {
-    /// A read for the node itself.
-    pub(crate) fn new(request: FindValue, read: Read, defence: SybilDefence) -> Self {
+    pub(crate) fn new(
+        request: FindValue,
+        read: Read,
+        defence: SybilDefence,
+        policy: ReadPolicy,
+        voters: Voters,
+    ) -> Self {
         Self {
             request,
             read,
-            policy: ReadPolicy::default(),
-            for_application: false,
+            policy,
+            voters,
+            answers: BTreeMap::new(),
+            local_answer: None,
+            has_all_seeds: false,
             is_widened: false,
             local: LocalOp::NotStarted,
             local_page: None,
@@ -123,15 +144,6 @@ impl<A: Address> FindValueTask<A> {
             is_partial: false,
             defence,
             asked: Vec::new(),
-        }
-    }
-
-    /// Makes it a read for the application.
-    pub(crate) fn for_application(self, policy: ReadPolicy) -> Self {
-        Self {
-            policy,
-            for_application: true,
-            ..self
         }
     }
 
@@ -160,15 +172,15 @@ impl<A: Address> FindValueTask<A> {
         lookup.is_response_overdue() || !self.reading.is_empty()
     }
 
-    /// Whether a late response may change the outcome. If a quorum was not reached, the records
-    /// found are enough: in a network of fewer nodes, each read would otherwise wait for dead ones.
-    fn wants_late_answers(&self) -> bool {
-        match self.read {
-            Read::First | Read::Large | Read::Quorum(_) => {
+    /// Whether a late response may change the outcome.
+    fn wants_late_answers(&self, lookup: &Lookup<A>) -> bool {
+        let wants_records = match self.read {
+            Read::First | Read::Large | Read::Quorum | Read::All => {
                 self.versions.is_empty() || !self.reading.is_empty()
             }
             Read::Providers(_) | Read::CountReplicas => !self.has_enough_subkeys(),
-        }
+        };
+        wants_records || self.shortfall(lookup).is_some()
     }
 
     fn has_enough_subkeys(&self) -> bool {
@@ -186,13 +198,33 @@ impl<A: Address> FindValueTask<A> {
         self.is_partial && self.request.kind.has_subkeys()
     }
 
-    /// Whether records may be at nodes beyond the first k.
-    fn may_be_elsewhere(&self) -> bool {
-        if self.is_partial {
-            self.has_overflow()
-        } else {
-            self.holders.is_empty()
+    /// The lookup is done. Continues with further nodes if the answers so far do not settle the
+    /// read.
+    fn look_further(&mut self, lookup: &mut Lookup<A>) -> QueryAction<A> {
+        if self.policy.operation.is_none() {
+            return QueryAction::Finish;
         }
+
+        // If the first k nodes have refused a record, later nodes hold it.
+        let is_settled = self.has_reliable_quorum(lookup);
+        let may_be_elsewhere = !is_settled || self.holders.is_empty() || self.has_overflow();
+        let mut is_wider = may_be_elsewhere && lookup.widen(holders::reach(self.policy.k));
+
+        if !is_wider && !is_settled {
+            if !self.has_all_seeds {
+                self.has_all_seeds = true;
+                return QueryAction::AddKnownNodes;
+            }
+            // After many nodes have joined, the records are still at the earlier nodes.
+            is_wider =
+                self.are_most_joining() && lookup.widen(JOINING_REACH_FACTOR * self.policy.k);
+        }
+
+        if !is_wider {
+            return QueryAction::Finish;
+        }
+        self.is_widened = true;
+        self.next(Some(lookup), true)
     }
 
     /// The holders that have sent all their pages.
@@ -203,25 +235,23 @@ impl<A: Address> FindValueTask<A> {
 
     /// Whether each subkey of a successful write was found, if the query has ended by itself.
     fn is_complete(&self) -> bool {
-        let needed = self
-            .policy
-            .quorum
+        let needed = read_quorum(self.policy.k)
             .min(self.holders.len())
             .max(self.unfinished.len().min(1));
-        !self.is_partial && !self.has_enough_subkeys() && self.finished_holders().count() >= needed
+        !self.has_overflow()
+            && !self.has_enough_subkeys()
+            && self.finished_holders().count() >= needed
     }
 
     /// Whether a write may have succeeded at nodes that have all failed during this read: these are
     /// more than half of the k closest nodes, and too few holders have answered.
-    fn may_have_missed_a_write(&self, lookup: Option<&Lookup<A>>) -> bool {
-        if !self.request.kind.has_subkeys() || self.finished_holders().count() >= self.policy.quorum
+    fn may_have_missed_a_write(&self, lookup: &Lookup<A>) -> bool {
+        if !self.request.kind.has_subkeys()
+            || self.finished_holders().count() >= read_quorum(self.policy.k)
         {
             return false;
         }
-        let answered = lookup
-            .into_iter()
-            .flat_map(Lookup::results)
-            .map(|contact| contact.id);
+        let answered = lookup.results().map(|contact| contact.id);
         let mut closest = Vec::from_iter(
             answered
                 .chain(self.policy.holder_id)
@@ -237,30 +267,9 @@ impl<A: Address> FindValueTask<A> {
     fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
         match self.read {
             Read::First | Read::Large => !self.versions.is_empty(),
-            Read::Quorum(quorum) if self.holders.len() < quorum || self.has_overflow() => false,
-            // Writes reach the k closest, so only these reliably have the newest version.
-            Read::Quorum(quorum) => {
-                let is_among_closest = |holder: &&Holder<A>| {
-                    let id = peer_id(holder).or(self.policy.holder_id);
-                    id.is_some_and(|id| lookup.is_among_closest(id))
-                };
-                let closest = || self.finished_holders().filter(is_among_closest);
-                let peers = closest().filter_map(|holder| holder.contact.as_ref());
-                let local = closest().filter(|holder| holder.contact.is_none());
-                holders::count(peers, self.policy.kind) + local.count() >= quorum
-            }
-            Read::Providers(_) => {
-                let source = |holder: &Holder<A>| holder.contact.as_ref().map(Source::of);
-                self.has_enough_subkeys()
-                    && self
-                        .holders
-                        .iter()
-                        .map(source)
-                        .collect::<BTreeSet<_>>()
-                        .len()
-                        >= PROVIDER_SOURCES
-            }
-            Read::CountReplicas => false,
+            Read::Quorum => !self.has_overflow() && self.has_quorum_of_holders(lookup),
+            Read::Providers(_) => self.has_enough_subkeys() && self.has_quorum_of_holders(lookup),
+            Read::All | Read::CountReplicas => false,
         }
     }
 
@@ -364,7 +373,7 @@ impl<A: Address> FindValueTask<A> {
     /// The newest versions of which holders have sent older versions.
     pub(crate) fn repairs(&self) -> impl Iterator<Item = ReadRepair<A>> {
         let has_versions =
-            matches!(self.read, Read::Quorum(_)) && self.request.kind != Kind::Immutable;
+            matches!(self.read, Read::Quorum | Read::All) && self.request.kind != Kind::Immutable;
         let limit = if has_versions { MAX_REPAIRS } else { 0 };
         self.versions.outdated().take(limit).map(|(record, stale)| {
             let holders = self.holders.iter().enumerate();
@@ -377,6 +386,36 @@ impl<A: Address> FindValueTask<A> {
                 peers: peers.collect(),
                 is_local: stale.any(|(_, holder)| holder.contact.is_none()),
             }
+        })
+    }
+
+    fn result(&self, lookup: &Lookup<A>, end: &QueryEnd) -> Result<outcome::Found<A>, QueryError> {
+        if self.versions.is_empty() && self.is_undecided(lookup) {
+            return Err(QueryError::Undecided);
+        }
+        if self.holders.is_empty() && self.answers.is_empty() && self.policy.holder_id.is_none() {
+            return Err(end.error);
+        }
+
+        let kind = self.request.kind;
+        let shortfall = if kind == Kind::Immutable && !self.versions.is_empty() {
+            None
+        } else {
+            self.shortfall(lookup)
+        };
+        let is_complete = shortfall.is_none()
+            && self.is_complete()
+            && !self.may_have_missed_a_write(lookup)
+            && !end.stats.timed_out;
+
+        let is_withdrawn = |record: &Record| kind == Kind::Provider && record.is_tombstone();
+        let (withdrawals, records) = self.versions.records().cloned().partition(is_withdrawn);
+        Ok(outcome::Found {
+            records,
+            withdrawals,
+            holders: self.holders.clone(),
+            is_complete,
+            shortfall,
         })
     }
 
@@ -394,6 +433,11 @@ impl<A: Address> FindValueTask<A> {
     }
 }
 
+/// Whether the key is known to have records that an answer lacks.
+const fn lacks_records(coverage: Coverage) -> bool {
+    matches!(coverage, Coverage::Partial | Coverage::Postponed)
+}
+
 /// The id of a holder; `None` for this node.
 fn peer_id<A>(holder: &Holder<A>) -> Option<NodeId> {
     holder.contact.as_ref().map(|contact| contact.id)
@@ -409,7 +453,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
                 self.local = LocalOp::Pending;
                 return QueryAction::Store(StoreOp::Get {
                     query: self.request_for(self.local_page),
-                    for_application: self.for_application,
+                    operation: self.policy.operation,
                 });
             }
             LocalOp::Pending => return QueryAction::Wait,
@@ -430,7 +474,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             }
             Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.request)),
             // No other peer is left to ask, so that late answers are worth waiting for.
-            Step::Done if self.wants_late_answers() && self.is_response_overdue(lookup) => {
+            Step::Done if self.is_response_overdue(lookup) && self.wants_late_answers(lookup) => {
                 QueryAction::Wait
             }
             Step::Done if self.defence.is_probing() => self.ask_part(lookup, idle),
@@ -444,13 +488,8 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
                     .extend(lookup.results().map(|contact| contact.id));
                 QueryAction::probe_next_part(&mut self.defence)
             }
-            // If the first k nodes have refused a record, later ones hold it.
-            Step::Done if idle && self.may_be_elsewhere() && lookup.widen(self.policy.reach) => {
-                self.is_widened = true;
-                self.next(Some(lookup), idle)
-            }
-            Step::Done => QueryAction::finish_if(idle),
-            Step::Wait => QueryAction::Wait,
+            Step::Done if idle => self.look_further(lookup),
+            Step::Done | Step::Wait => QueryAction::Wait,
         }
     }
 
@@ -463,11 +502,14 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             Response::Values {
                 found,
                 next,
-                is_partial,
+                coverage,
                 closer,
             } => {
                 self.on_values(Some(from), found, next)?;
-                self.is_partial |= is_partial;
+                self.is_partial |= lacks_records(coverage);
+                if self.answers.len() < MAX_ANSWERS {
+                    self.answers.insert(from.id, (from.clone(), coverage));
+                }
                 Ok(closer.into())
             }
             // The lookup of a part of the result radius sends FIND_NODE.
@@ -494,10 +536,11 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         if let StoreReply::Found {
             found,
             next,
-            is_partial,
+            coverage,
         } = reply
         {
-            self.is_partial |= is_partial;
+            self.is_partial |= lacks_records(coverage);
+            self.local_answer = Some(self.policy.coverage.and(coverage));
             // Records that do not match would be a bug of the driver, and are ignored.
             let is_valid = self.on_values(None, found, next).is_ok();
             if is_valid && self.local_page.is_some() && !self.has_enough_subkeys() {
@@ -506,24 +549,18 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         }
     }
 
+    fn voters(&mut self) -> Option<&mut Voters> {
+        Some(&mut self.voters)
+    }
+
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let is_withdrawn =
-            |record: &Record| self.request.kind == Kind::Provider && record.is_tombstone();
-        let has_answer = !self.holders.is_empty()
-            || self.is_partial
-            || lookup.is_some_and(|lookup| lookup.results().next().is_some());
-        let (withdrawals, records) = self.versions.records().cloned().partition(is_withdrawn);
-        let outcome = has_answer.then(|| outcome::Found {
-            records,
-            withdrawals,
-            holders: self.holders.clone(),
-            is_complete: self.is_complete()
-                && !self.may_have_missed_a_write(lookup)
-                && !end.stats.timed_out,
-        });
-        Some(Event::Found(end.with(outcome)))
+        Some(Event::Found(outcome::Finished {
+            query: end.query,
+            result: self.result(lookup?, end),
+            stats: end.stats,
+        }))
     }
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

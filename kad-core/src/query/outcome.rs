@@ -1,30 +1,29 @@
 //! The results of queries: one type for each [`Command`](crate::Command). The
 //! [`Event`](crate::Event) of the same name carries it in a [`Finished`].
 
-mod votes;
-
 use alloc::string::String;
 use alloc::vec::Vec;
 
-pub use self::votes::Votes;
+use crate::operation::error::PutError;
 use crate::protocol::message::Failure;
+use crate::quorum::{ReplicaCount, Shortfall};
 use crate::record::{Record, Verdict};
-use crate::{Contact, Duration, NodeId, QueryId, UnixTime};
+use crate::{Contact, Duration, Key, NodeId, QueryId, UnixTime};
 
 /// A query that has ended. Each query ends exactly once, unless it is cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finished<T> {
+pub struct Finished<T, E = QueryError> {
     /// The id that [`Kademlia::query`](crate::Kademlia::query) has returned.
     pub query: QueryId,
     /// The result.
-    pub result: Result<T, QueryError>,
+    pub result: Result<T, E>,
     /// The cost.
     pub stats: QueryStats,
 }
 
-impl<T> Finished<T> {
+impl<T, E> Finished<T, E> {
     /// Combines the id and the cost of this query with a result of another type.
-    pub(crate) fn with<U>(&self, result: Result<U, QueryError>) -> Finished<U> {
+    pub(crate) fn with<U, F>(&self, result: Result<U, F>) -> Finished<U, F> {
         let query = self.query;
         let stats = self.stats;
         Finished {
@@ -106,10 +105,53 @@ pub struct Found<A> {
     pub withdrawals: Vec<Record>,
     /// The nodes that reported a replica.
     pub holders: Vec<Holder<A>>,
-    /// Whether `records` has every subkey of a successful write. False if the read has ended with
-    /// enough providers, at a limit or at its timeout, or if a response [was
-    /// partial](crate::protocol::Response::Values).
+    /// Whether `records` has every subkey of a successful write. False if the read is not
+    /// confirmed, if it has ended with enough providers, at a limit or at its timeout, or if a
+    /// response [was partial](crate::protocol::Coverage::Partial).
     pub is_complete: bool,
+    /// Why the read is not confirmed; `None` if it is.
+    pub shortfall: Option<Shortfall>,
+}
+
+impl<A> Found<A> {
+    /// Whether a read [quorum](crate::quorum) has answered. Otherwise newer versions or further
+    /// subkeys may exist. An immutable value is confirmed by its hash.
+    #[must_use]
+    pub const fn is_confirmed(&self) -> bool {
+        self.shortfall.is_none()
+    }
+}
+
+/// A successful put.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Written<A> {
+    /// The key in the DHT.
+    pub key: Key,
+    /// The version; 0 for an immutable value.
+    pub version: u64,
+    /// When the record ends, unless it is republished.
+    pub expires: UnixTime,
+    /// The version of the live value that the put has replaced or deleted, if the put has read it.
+    pub previous: Option<u64>,
+    /// Whether a concurrent write has replaced this key-value pair already.
+    pub is_superseded: bool,
+    /// The replicas so far, and why others are missing.
+    pub replicas: ReplicaCount,
+    /// The peers that have acknowledged the record.
+    pub holders: Vec<Contact<A>>,
+    /// Whether this node is one of the closest, and holds a replica too.
+    pub local: bool,
+}
+
+/// The results of many puts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WrittenMany<A> {
+    /// One for each draft, in order.
+    pub results: Vec<Result<Written<A>, PutError>>,
+    /// The number of queries: the shared write, and the reads and writes of single records.
+    pub queries: usize,
 }
 
 /// The verdicts on a record.
@@ -126,13 +168,8 @@ pub struct Stored<A> {
     pub leased: Option<Verdict>,
     /// The nodes that refused the record, and the reasons.
     pub refused: Vec<(Contact<A>, Verdict)>,
-    /// The acknowledged replicas that count: all in a cluster, one for each subnet in an open
-    /// network.
-    pub counted: usize,
-    /// The replicas that the record should have, counted in the same way: those of its class, or
-    /// the number of storing nodes if that is smaller. In a cluster, full and
-    /// unreachable nodes are storing nodes too, and in a private network full nodes.
-    pub replication_factor: usize,
+    /// The verdicts, counted by the [quorum rule](crate::quorum).
+    pub count: ReplicaCount,
 }
 
 impl<A> Stored<A> {
@@ -146,15 +183,9 @@ impl<A> Stored<A> {
 
     /// Whether the write has succeeded: it has made replicas on a majority of the replica set.
     #[must_use]
-    pub const fn is_success(&self) -> bool {
-        is_majority(self.counted, self.replication_factor)
+    pub fn is_success(&self) -> bool {
+        self.count.check(None).is_ok()
     }
-}
-
-/// The rule for the success of a write: a majority of the replica set has the record.
-#[must_use]
-pub const fn is_majority(replicas: usize, replication_factor: usize) -> bool {
-    replicas > replication_factor / 2
 }
 
 /// The verdicts on many records.
@@ -278,6 +309,12 @@ pub enum QueryError {
     NotAsked,
     /// A census has not counted all records: the local store failed, or peers made no progress.
     Incomplete,
+    /// Too few nodes have answered a read, and none of them has a live record.
+    QuorumNotMet(Shortfall),
+    /// The driver cannot validate the record yet.
+    Undecided,
+    /// The node was still joining at the deadline of the operation.
+    StillJoining,
 }
 
 impl core::fmt::Display for QueryError {
@@ -290,6 +327,9 @@ impl core::fmt::Display for QueryError {
             Self::NotAdmitted => "this node is not admitted",
             Self::Excluded => "this node does not admit the peer",
             Self::NotAsked => "the node was not asked; try again later",
+            Self::QuorumNotMet(shortfall) => return shortfall.fmt(f),
+            Self::Undecided => "this node cannot validate the record yet",
+            Self::StillJoining => "this node is still joining its network",
             Self::Incomplete => "not all records could be compared",
         })
     }
@@ -318,4 +358,16 @@ pub struct QueryStats {
     /// Whether the closest nodes looked like a Sybil cluster, so that the query asked further nodes
     /// ([`Tuning::sybil_defence`](crate::driver::Tuning::sybil_defence)).
     pub met_sybil_cluster: bool,
+}
+
+impl QueryStats {
+    /// Adds the cost of the next query of an operation.
+    pub(crate) fn add(&mut self, next: Self) {
+        *self = Self {
+            requests: self.requests.saturating_add(next.requests),
+            failures: self.failures.saturating_add(next.failures),
+            met_sybil_cluster: self.met_sybil_cluster || next.met_sybil_cluster,
+            ..next
+        };
+    }
 }

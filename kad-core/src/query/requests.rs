@@ -96,11 +96,14 @@ impl<A: Address> Requests<A> {
         }
     }
 
-    /// A large answer to a CALL is arriving. Any peer of a query may send one, so the responses to
-    /// other CALLs and to their PINGs may wait for the same link.
-    pub(crate) fn on_answer_progress(&mut self, now: Instant) {
+    /// A large answer to a CALL is arriving. Any peer of its query may send one, so the responses
+    /// of these peers and to their PINGs may wait for the same link. Other queries get no more
+    /// time.
+    pub(crate) fn on_answer_progress(&mut self, query: Option<Handle>, now: Instant) {
+        let calls = self.values().filter(|request| request.query == query);
+        let peers: Vec<NodeId> = calls.map(|request| request.contact.id).collect();
         for request in self.values_mut() {
-            if (request.kind == RequestKind::Call || request.is_probe())
+            if (request.query == query || request.is_probe() && peers.contains(&request.contact.id))
                 && request.state != RequestState::Sending
                 && now.since(request.sent) < request.progress_limit()
             {
@@ -324,6 +327,15 @@ impl RequestKind {
             Self::Store { .. } => Some(Direction::ToPeer),
             _ => None,
         }
+    }
+
+    /// Whether the response may take more than a few packets. Only then its bytes extend a
+    /// deadline.
+    pub(crate) const fn has_large_response(&self) -> bool {
+        matches!(
+            self,
+            Self::FindValue | Self::Fetch | Self::Compare { .. } | Self::Call
+        )
     }
 
     /// Whether the peer may need its disk, or its application, to answer.

@@ -15,13 +15,14 @@ use alloc::vec::Vec;
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
 use crate::protocol::message::{Request, Response, StoreEntry};
-use crate::query::outcome;
+use crate::quorum::{MIN_VOTING_SUBNETS, Voters, Wait};
+
 use crate::query::task::{
     InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
 };
 use crate::record::{Kind, Record};
-use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{Next, Payload, Replicas};
+use crate::replication::{PlacementPolicy, holders};
 use crate::routing::density::SybilDefence;
 use crate::{Address, Contact, Event, Key, NodeId, StoreReply};
 
@@ -41,8 +42,11 @@ pub(crate) struct StoreTask<A> {
     replicas: Replicas<A>,
     /// Nodes that get the record without a lookup.
     recipients: Vec<Contact<A>>,
-    /// Acknowledgements of the k closest after which the application need not wait.
-    quorum: usize,
+    /// When the application gets its result.
+    wait: Wait,
+    voters: Voters,
+    /// Whether the lookup has found the closest nodes.
+    knows_closest: bool,
     defence: SybilDefence,
 }
 
@@ -63,7 +67,6 @@ impl<A: Address> StoreTask<A> {
         expected: Option<u64>,
         reason: StoreReason,
         policy: &PlacementPolicy,
-        quorum: usize,
     ) -> Self {
         // Only a holder that gets the whole record can check the expected version.
         let offer_threshold = expected.map_or(policy.offer_threshold, |_| usize::MAX);
@@ -79,8 +82,24 @@ impl<A: Address> StoreTask<A> {
             policy: *policy,
             wanted,
             recipients: Vec::new(),
-            quorum,
+            wait: Wait::All,
+            voters: Voters::new(policy.kind, policy.k),
+            knows_closest: false,
         }
+    }
+
+    /// Makes it a write for the application.
+    pub(crate) fn for_application(self, wait: Wait, voters: Voters) -> Self {
+        Self {
+            wait,
+            voters,
+            ..self
+        }
+    }
+
+    /// Whether the record is a large value, which holders fetch from each other.
+    pub(crate) const fn is_offered(&self) -> bool {
+        self.replicas.is_offered
     }
 
     /// A read repair: stores a record at these contacts, without a lookup.
@@ -89,7 +108,7 @@ impl<A: Address> StoreTask<A> {
         recipients: Vec<Contact<A>>,
         policy: &PlacementPolicy,
     ) -> Self {
-        let task = Self::new(record, None, StoreReason::Repair, policy, usize::MAX);
+        let task = Self::new(record, None, StoreReason::Repair, policy);
         Self { recipients, ..task }
     }
 
@@ -112,29 +131,31 @@ impl<A: Address> StoreTask<A> {
 
     /// Whether enough of the k closest hold the record. If these are a Sybil cluster, the
     /// application has to wait for the result radius.
-    pub(super) fn has_quorum(&self, lookup: &Lookup<A>, storing_nodes: usize) -> bool {
-        if self.replicas.len() < self.quorum || self.suspects_cluster(lookup) {
+    pub(super) fn has_quorum(&mut self, lookup: &Lookup<A>) -> bool {
+        let quorum = match self.wait {
+            Wait::Quorum => None,
+            Wait::Replicas(replicas) => Some(replicas),
+            Wait::All => return false,
+        };
+        if !self.knows_closest {
+            self.replicas.is_local_holder = self.is_likely_holder(lookup);
+        }
+
+        let lacks_lease = self.takes_lease() && !self.is_stored_locally();
+        if lacks_lease || !self.replicas.has_outcome() || self.suspects_cluster(lookup) {
             return false;
         }
+
         // A peer that is late was sent the record and is likely dead. It counts as one of the k
         // closest only for records of which a reader must find the newest version.
-        let holders = self
+        let is_holder = |id| match self.record.kind() {
+            Kind::Immutable | Kind::Provider => lookup.is_among_closest_in_time(id),
+            Kind::Signed | Kind::KeyValue | Kind::Application(_) => lookup.is_among_closest(id),
+        };
+        let tally = self
             .replicas
-            .holders()
-            .filter(|holder| match self.record.kind() {
-                Kind::Immutable | Kind::Provider => lookup.is_among_closest_in_time(holder.id),
-                Kind::Signed | Kind::KeyValue | Kind::Application(_) => {
-                    lookup.is_among_closest(holder.id)
-                }
-            });
-        let (counted, wanted) = self.count(storing_nodes);
-        (!self.takes_lease() || self.is_stored_locally())
-            && holders.count() >= self.quorum
-            && outcome::is_majority(counted, wanted)
-    }
-
-    fn count(&self, storing_nodes: usize) -> (usize, usize) {
-        self.replicas.count(self.policy.kind, storing_nodes)
+            .tally(&self.voters, Some(lookup), false, is_holder);
+        tally.has_write_quorum(quorum)
     }
 
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
@@ -176,6 +197,25 @@ impl<A: Address> StoreTask<A> {
         })
     }
 
+    /// Whether this node is a holder beside the results of a finished lookup. Where subnets vote,
+    /// the ids of one subnet cannot displace this node.
+    fn is_holder(&self, lookup: &Lookup<A>) -> bool {
+        let Some(holder_id) = self.policy.holder_id else {
+            return false;
+        };
+        let own = holder_id.distance(lookup.target());
+        let results: Vec<_> = lookup.results().collect();
+        let closer = results
+            .iter()
+            .filter(|peer| peer.id.distance(lookup.target()) < own);
+
+        if holders::count(results.iter(), self.policy.kind) + 1 >= MIN_VOTING_SUBNETS {
+            holders::count(closer, self.policy.kind) < self.wanted
+        } else {
+            closer.count() < self.wanted
+        }
+    }
+
     /// The k closest are known: those that do not have the record get it, the local store included.
     fn complete(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         if let Some(contact) = lookup
@@ -190,11 +230,8 @@ impl<A: Address> StoreTask<A> {
         {
             return action;
         }
-        self.replicas.is_local_holder = self.policy.holder_id.is_some_and(|holder_id| {
-            let own = holder_id.distance(lookup.target());
-            let is_closer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
-            lookup.results().filter(is_closer).count() < self.wanted
-        });
+        self.knows_closest = true;
+        self.replicas.is_local_holder = self.is_holder(lookup);
         // This node may still become a holder, if a peer that wants an offered value refuses its
         // bytes.
         let needs_replica = self.takes_lease()
@@ -376,10 +413,14 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         self.replicas.len() < MIN_LATE_PEERS || 2 * self.replicas.answered() >= self.replicas.len()
     }
 
-    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+    fn voters(&mut self) -> Option<&mut Voters> {
+        Some(&mut self.voters)
+    }
+
+    fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let outcome = self.replicas.has_outcome().then(|| {
             self.replicas
-                .outcome(self.takes_lease(), self.count(end.storing_nodes))
+                .outcome(self.takes_lease(), &self.voters, lookup, end.has_ended)
         });
         Some(Event::Stored(end.with(outcome)))
     }

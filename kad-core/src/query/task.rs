@@ -12,6 +12,7 @@ use crate::lookup::Lookup;
 use crate::protocol::call::CallAnswer;
 use crate::protocol::message::{FindValue, Found, Request, Response, StoreEntry, Want};
 use crate::query::outcome::{Finished, QueryStats};
+use crate::quorum::Voters;
 use crate::replication::summary::Prefix;
 use crate::routing::density::SybilDefence;
 use crate::{
@@ -46,6 +47,11 @@ pub(crate) trait QueryTask<A: Address> {
     /// `on_failure`.
     fn on_abandoned(&mut self, id: NodeId) -> bool {
         self.on_failure(id)
+    }
+
+    /// The nodes that count for its quorum, if it is a read or a write.
+    fn voters(&mut self) -> Option<&mut Voters> {
+        None
     }
 
     /// The local store has replied.
@@ -106,6 +112,8 @@ pub(crate) enum QueryAction<A> {
     FindRegion(Key),
     /// Start the lookup of the nodes that may hold records under this prefix.
     FindNodesOf(Prefix),
+    /// Add all known nodes to the lookup, including nodes that have failed lately.
+    AddKnownNodes,
     /// Nothing until the next response, failure or reply of the store.
     Wait,
     /// End the query.
@@ -199,8 +207,8 @@ pub(crate) struct QueryEnd {
     pub(crate) stats: QueryStats,
     /// Contacts in the routing table.
     pub(crate) contacts: usize,
-    /// The number of storing nodes that this node counts in a cluster.
-    pub(crate) storing_nodes: usize,
+    /// False if the query continues in the background.
+    pub(crate) has_ended: bool,
     /// The round-trip time of the last response.
     pub(crate) rtt: Duration,
     /// The error if there is no result.

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::driver::output::Outcome;
 use crate::lookup::{LookupConfig, Seed};
-use crate::protocol::message::{FindValue, Found, Request, Want};
+use crate::protocol::message::{Coverage, FindValue, Found, Request, Want};
 use crate::query::outcome;
 use crate::replication::PlacementPolicy;
 use crate::rng::Rng;
@@ -116,7 +116,10 @@ impl World {
         Lookup::new(LOCAL, target, config, seeds)
     }
 
-    fn run<T: Outcome<u32>>(&mut self, task: Task<u32>) -> (Activity, Result<T, QueryError>) {
+    fn run<T: Outcome<u32, Error = QueryError>>(
+        &mut self,
+        task: Task<u32>,
+    ) -> (Activity, Result<T, QueryError>) {
         let lookup = self.lookup(self.key());
         let mut query = Query::new(Some(QueryId(1)), task, Some(lookup), Instant::ZERO);
         let mut activity = Activity::default();
@@ -131,7 +134,7 @@ impl World {
                 }
                 QueryAction::Store(StoreOp::Get { .. }) => {
                     query.on_store_reply(StoreReply::Found {
-                        is_partial: false,
+                        coverage: Coverage::Full,
                         found: Vec::new(),
                         next: None,
                     });
@@ -156,7 +159,9 @@ impl World {
                     }
                 }
                 QueryAction::Finish => {
-                    let finished = query.event(K, 0, Instant::ZERO).and_then(Event::finished);
+                    let finished = query
+                        .event(K, true, Instant::ZERO)
+                        .and_then(Event::finished);
                     return (activity, finished.expect("the outcome of this task").result);
                 }
                 QueryAction::Report(..)
@@ -165,6 +170,7 @@ impl World {
                 | QueryAction::Reschedule { .. }
                 | QueryAction::Store(_)
                 | QueryAction::AnnounceJoined
+                | QueryAction::AddKnownNodes
                 | QueryAction::NextBucket
                 | QueryAction::FindRegion(_)
                 | QueryAction::FindNodesOf(_) => {
@@ -194,7 +200,7 @@ impl World {
                 peer_record: None,
             },
             Request::FindValue(_) => Response::Values {
-                is_partial: false,
+                coverage: Coverage::Full,
                 found: if self.holders.contains(&id) {
                     vec![Found::Record(self.record.clone())]
                 } else {
@@ -225,9 +231,8 @@ impl World {
             network_size,
             bytes_in_flight: usize::MAX,
             offer_threshold: usize::MAX,
-            quorum: K,
         };
-        let task = StoreTask::new(self.record.clone(), None, reason, &policy, usize::MAX);
+        let task = StoreTask::new(self.record.clone(), None, reason, &policy);
         self.run::<outcome::Stored<_>>(Task::Store(task)).0
     }
 
@@ -240,7 +245,7 @@ impl World {
             want: Want::Record,
         };
         let defence = SybilDefence::new(self.key(), K, network_size);
-        let task = FindValueTask::new(ask, read, defence);
+        let task = super::find_value::tests::client_read(ask, read, defence);
         match self.run(Task::FindValue(task)) {
             (activity, Ok(outcome::Found { records, .. })) => (activity, records.len()),
             (activity, _) => (activity, 0),
@@ -278,7 +283,7 @@ proptest! {
     fn no_sybil_cluster_is_detected_while_the_network_size_is_unknown(seed: u64, sybils in K..=3 * K) {
         let mut world = World::new(seed, sybils);
         prop_assert_eq!(world.put(None).parts, 0);
-        prop_assert_eq!(world.get(Read::Quorum(K), None).0.parts, 0);
+        prop_assert_eq!(world.get(Read::All, None).0.parts, 0);
     }
 
     #[test]

@@ -63,6 +63,11 @@ impl Kind {
         }
     }
 
+    /// Whether a key has one record of this kind, which newer versions replace.
+    pub(crate) const fn has_one_version(self) -> bool {
+        matches!(self, Self::Signed | Self::KeyValue)
+    }
+
     /// Whether any node may write a record of this kind, as far as this crate knows.
     pub(crate) const fn has_many_writers(self) -> bool {
         matches!(self, Self::KeyValue | Self::Application(_))

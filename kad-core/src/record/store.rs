@@ -1,6 +1,5 @@
 //! The interface between an endpoint and its records.
 
-use crate::record::Slot;
 use crate::{Keypair, Rules, StoreOp, StoreReply, UnixTime};
 
 /// The records of an [`Endpoint`](crate::endpoint::Endpoint).
@@ -22,11 +21,4 @@ pub trait RecordStore {
         rules: &Rules,
         now: UnixTime,
     ) -> StoreReply;
-
-    /// Whether this node has leased the record in a slot, and it is not a tombstone.
-    fn is_leased(&mut self, slot: &Slot) -> bool;
-
-    /// Ends the lease of a record, durably. The record stays until it expires. Returns false if the
-    /// store has failed.
-    fn end_lease(&mut self, slot: &Slot) -> bool;
 }

@@ -220,6 +220,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+    use crate::protocol::Coverage;
     use crate::{NetworkId, Parameters, Rules};
 
     #[test]
@@ -244,7 +245,7 @@ mod tests {
         task.on_store_reply(StoreReply::Put(vec![Verdict::Wanted]));
         assert!(matches!(task.next(None, true), QueryAction::Ask(..)));
         let response = Response::Values {
-            is_partial: false,
+            coverage: Coverage::Full,
             found: vec![Found::Record(other)],
             next: None,
             closer: Vec::new(),

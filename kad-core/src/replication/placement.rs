@@ -40,8 +40,6 @@ pub(crate) struct PlacementPolicy {
     pub(crate) bytes_in_flight: usize,
     /// Immutable records of at least this size are offered before they are sent.
     pub(crate) offer_threshold: usize,
-    /// Replies from the k closest without which a record is soon published once more.
-    pub(crate) quorum: usize,
 }
 
 impl PlacementPolicy {

@@ -32,6 +32,7 @@ use crate::query::outcome::{self, Placement};
 use crate::query::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
 };
+use crate::quorum::Voters;
 use crate::record::Slot;
 use crate::replication::summary::Prefix;
 use crate::{
@@ -58,6 +59,7 @@ const MAX_PAGES: usize = 16;
 /// Many records on the way to their holders.
 #[derive(Debug)]
 pub(crate) struct Publish<A> {
+    pub(crate) voters: Voters,
     origin: Origin,
     /// The current region.
     region: Prefix,
@@ -174,6 +176,7 @@ impl<A: Address> Publish<A> {
 
     const fn new(origin: Origin, region: Prefix, state: State, policy: PlacementPolicy) -> Self {
         Self {
+            voters: Voters::new(policy.kind, policy.k),
             origin,
             region,
             state,
@@ -312,7 +315,7 @@ impl<A: Address> Publish<A> {
             Origin::Due(due) => {
                 let outdated = records
                     .iter()
-                    .filter(|placed| placed.replicas.is_outdated());
+                    .filter(|placed| placed.replicas.is_outdated(&self.placement.policy));
                 due.outdated
                     .extend(outdated.map(|placed| placed.payload.slot()));
                 due.outdated.truncate(MAX_OUTDATED);
@@ -501,6 +504,10 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         }
     }
 
+    fn voters(&mut self) -> Option<&mut Voters> {
+        Some(&mut self.voters)
+    }
+
     /// The peer gets no further records.
     fn on_failure(&mut self, id: NodeId) -> bool {
         self.placement.on_failure(id);
@@ -552,16 +559,16 @@ impl<A: Address> QueryTask<A> for Publish<A> {
     }
 
     /// The result for each record of the application; `None` if no node has any.
-    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+    fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let Origin::Application { republish } = self.origin else {
             return None;
         };
         let records = &self.placement.records;
-        let kind = self.placement.policy.kind;
+
         let placement = |placed: &PlacedRecord<A>| Placement {
             stored: placed
                 .replicas
-                .outcome(republish, placed.replicas.count(kind, end.storing_nodes)),
+                .outcome(republish, &self.voters, lookup, true),
             needs_lookup: matches!(
                 placed.progress,
                 Progress::Unassigned | Progress::NeedsLookup

@@ -15,14 +15,13 @@ use alloc::vec::Vec;
 
 use super::PlacementPolicy;
 use crate::driver::input::{Leased, UnreadValue};
+use crate::lookup::Lookup;
 use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered};
 use crate::query::outcome;
 use crate::query::task::NextRepublish;
+use crate::quorum::{Reason, Tally, Vote, Voters, write_quorum};
 use crate::record::{MAX_RECORD, ReplicaClass, Slot};
-use crate::replication::holders;
-use crate::{
-    Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, UnixTime, Verdict,
-};
+use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict};
 
 /// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
 const FETCHES_PER_SOURCE: usize = 4;
@@ -115,8 +114,12 @@ impl Payload {
 /// The replicas of one record, in the order in which their nodes were chosen.
 #[derive(Debug)]
 pub(crate) struct Replicas<A> {
+    key: Key,
+    kind: Kind,
+    /// Whether this node stores records for others.
+    is_storing: bool,
     /// Whether the record is offered before it is sent.
-    is_offered: bool,
+    pub(crate) is_offered: bool,
     /// Whether this node can send the record to a node that wants it.
     has_bytes: bool,
     /// The number of replicas in a network with enough nodes.
@@ -187,6 +190,9 @@ impl<A: Address> Replicas<A> {
             .map_or(Kind::Immutable, |record| record.kind());
         let has_bytes = payload.has_bytes();
         Self {
+            key: payload.key(),
+            kind,
+            is_storing: policy.holder_id.is_some(),
             is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
             has_bytes,
             target: policy.replicas(payload.replicas()),
@@ -264,46 +270,44 @@ impl<A: Address> Replicas<A> {
         self.is_local_holder && self.is_stored_locally()
     }
 
-    /// The replicas that count, and the number that the record should have. `storing_nodes` is the
-    /// number that is known in a cluster.
-    pub(crate) fn count(&self, kind: NetworkKind, storing_nodes: usize) -> (usize, usize) {
-        let is_storing = |verdict: Verdict| match kind {
-            NetworkKind::Cluster | NetworkKind::Private => !verdict.declines_key(),
-            NetworkKind::Open => !verdict.needs_other_holder(),
-        };
-        // A node that has never answered may not exist.
-        let asked = self.replicas.iter().filter(|replica| {
-            (replica.verdict).map_or(replica.has_answered || !replica.has_failed, is_storing)
-        });
-        let local = usize::from(self.is_local_holder && self.local_verdict.is_none_or(is_storing));
-        let storing = holders::count(asked.map(|replica| &replica.node), kind) + local;
-        let counted = holders::count(self.holders(), kind) + usize::from(self.has_local_replica());
-        let without_type = self
-            .verdicts()
-            .filter(|(_, verdict)| *verdict == Verdict::Refused(RecordError::UnknownKind));
-        let storing = match kind {
-            NetworkKind::Cluster | NetworkKind::Private => {
-                storing.max(storing_nodes.saturating_sub(without_type.count()))
+    /// Counts the verdicts. An acknowledgement of a peer counts only if `is_holder` accepts the
+    /// peer.
+    pub(crate) fn tally(
+        &self,
+        voters: &Voters,
+        lookup: Option<&Lookup<A>>,
+        has_ended: bool,
+        is_holder: impl Fn(NodeId) -> bool,
+    ) -> Tally {
+        let candidates = lookup.into_iter().flat_map(Lookup::candidates);
+        let mut poll = voters.poll(self.key, candidates);
+        for (node, verdict) in self.verdicts() {
+            if !verdict.is_acknowledgement() || is_holder(node.id) {
+                poll.cast(node, verdict.into());
             }
-            NetworkKind::Open => storing,
-        };
-        (counted, storing.clamp(1, self.target.max(1)))
+        }
+        if self.is_storing {
+            let verdict = self.local_verdict.filter(|_| self.is_local_holder);
+            poll.local = Some(verdict.map_or(Vote::Pending, Vote::from));
+        }
+        poll.tally(self.kind, self.target, has_ended)
     }
 
-    /// When to republish the record, if it is leased. The policy's quorum of answers is needed for
-    /// k replicas, and fewer in proportion for fewer replicas. A permanent refusal counts as well,
-    /// because it would be the same in ten minutes.
+    /// When to republish the record, if it is leased: soon, unless a write quorum has answered. A
+    /// permanent refusal counts as well, because it would be the same in ten minutes.
     pub(crate) fn next_republish(&self, policy: &PlacementPolicy) -> NextRepublish {
         let declined = self
             .verdicts()
             .filter(|(_, verdict)| verdict.declines_key())
             .count();
-        let quorum = (policy.quorum * self.target).div_ceil(policy.k.max(1));
-        let needed = quorum.min(self.replicas.len() - declined);
+        let needed = write_quorum(self.target).min(self.replicas.len() - declined);
         let lasting = self
             .verdicts()
             .filter(|(_, verdict)| !is_temporary(*verdict));
-        if self.replicas.is_empty() || self.is_outdated() || lasting.count() - declined < needed {
+        if self.replicas.is_empty()
+            || self.is_outdated(policy)
+            || lasting.count() - declined < needed
+        {
             NextRepublish::Retry
         } else if self.holders().next().is_none() {
             NextRepublish::Refused
@@ -312,20 +316,27 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// Whether most nodes that answered have a newer version. One alone may lie.
-    pub(crate) fn is_outdated(&self) -> bool {
-        let newer = self
+    /// Whether more voters report a newer version than have acknowledged this version.
+    pub(crate) fn is_outdated(&self, policy: &PlacementPolicy) -> bool {
+        let newer = Vote::No(Reason::NewerVersion);
+        if self
             .verdicts()
-            .filter(|(_, verdict)| matches!(verdict, Verdict::Stale { .. }));
-        newer.count() > self.holders().count()
+            .all(|(_, verdict)| Vote::from(verdict) != newer)
+        {
+            return false;
+        }
+
+        let tally = self.tally(&Voters::new(policy.kind, policy.k), None, true, |_| true);
+        tally.votes(newer) > tally.votes(Vote::Yes) - usize::from(self.has_local_replica())
     }
 
-    /// The result for the application, which may have asked to `republish` the record, with that of
-    /// [`count`](Self::count).
+    /// The result for the application, which may have asked to `republish` the record.
     pub(crate) fn outcome(
         &self,
         republish: bool,
-        (counted, replication_factor): (usize, usize),
+        voters: &Voters,
+        lookup: Option<&Lookup<A>>,
+        has_ended: bool,
     ) -> outcome::Stored<A> {
         let refused = self
             .verdicts()
@@ -338,8 +349,9 @@ impl<A: Address> Replicas<A> {
             refused: refused
                 .map(|(node, verdict)| (node.clone(), verdict))
                 .collect(),
-            counted,
-            replication_factor,
+            count: self
+                .tally(voters, lookup, has_ended, |_| true)
+                .replica_count(),
         }
     }
 

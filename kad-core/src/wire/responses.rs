@@ -5,6 +5,7 @@ use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{
     DecodeError, EncodeAddress, EncodeError, Scope, address, calls, contacts, kind, summaries,
 };
+use crate::protocol::Coverage;
 use crate::protocol::message::{
     FindValue, Found, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response, Space, Want,
 };
@@ -352,7 +353,7 @@ fn read_values<A: EncodeAddress>(
     Ok(Response::Values {
         found,
         next,
-        is_partial: false, // A flag of the header.
+        coverage: Coverage::Full, // A flag of the header.
         closer,
     })
 }

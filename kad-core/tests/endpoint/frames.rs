@@ -1,7 +1,7 @@
 //! All messages fit into datagrams of the smallest size. The medium checks the size of each
 //! datagram.
 
-use kad_core::endpoint::{ConfigError, Event, PutError, PutOptions};
+use kad_core::endpoint::{ConfigError, Event, PutErrorKind, PutOptions};
 use kad_core::{Duration, Key, RecordError};
 
 use super::medium::{MINUTE, Medium, config, contact};
@@ -45,7 +45,7 @@ fn the_largest_value_fits_and_a_larger_value_is_refused() {
     let result = Medium::new(config(), 1)
         .with_nodes(2)
         .put(0, &large, PutOptions::default());
-    assert_eq!(result, Err(PutError::Record(RecordError::TooLarge)));
+    assert_eq!(result, Err(PutErrorKind::Record(RecordError::TooLarge)));
 }
 
 #[test]

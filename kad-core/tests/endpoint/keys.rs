@@ -1,22 +1,25 @@
 //! Key-value pairs, record types and watches of endpoints.
 
 use bytes::Bytes;
-use kad_core::endpoint::{Event, PutError, PutOptions};
+use kad_core::endpoint::{Event, PutOptions};
 use kad_core::record::chosen_key;
-use kad_core::{
-    Checked, Duration, Kind, Record, RecordError, RecordType, RecordTypeId, Subkey, UnixTime,
-};
+use kad_core::{Checked, Duration, Kind, Record, RecordType, RecordTypeId, Subkey, UnixTime};
 
 use super::medium::{DAY, MINUTE, Medium, config, keypair};
 
 fn put_pair(medium: &mut Medium, node: u8, value: Option<&str>, ttl: Option<Duration>) {
     let query = medium.call(node, |node, now| match value {
-        Some(value) => node.put_pair(now, b"city", value.as_bytes(), ttl),
-        None => node.delete_pair(now, b"city"),
+        Some(value) => node.put_pair(
+            now,
+            b"city",
+            value.as_bytes(),
+            PutOptions::default().ttl(ttl),
+        ),
+        None => node.delete_pair(now, b"city", PutOptions::default()),
     });
     let event = medium.next_event(node);
     assert!(
-        matches!(event, Event::Put(id, Ok(_)) if Ok(id) == query),
+        matches!(event, Event::Put(id, Ok(_)) if id == query),
         "{event:?}"
     );
 }
@@ -77,22 +80,6 @@ fn a_watch_reports_values_expiries_and_deletions() {
     put_pair(&mut medium, 0, Some("Oslo"), None);
     medium.run(MINUTE);
     assert_eq!(medium.events, []);
-}
-
-#[test]
-fn an_invalid_or_overlapping_write_of_a_pair_is_refused_immediately() {
-    let mut medium = Medium::new(config(), 3).with_nodes(2);
-    let put = medium.call(0, |node, now| node.put_pair(now, b"", b"value", None));
-    assert_eq!(put, Err(PutError::from(RecordError::BadKeyLength)));
-    let put = medium.call(0, |node, now| {
-        node.put_pair(now, b"key", &vec![0; 70_000], None)
-    });
-    assert_eq!(put, Err(PutError::from(RecordError::TooLarge)));
-    medium
-        .call(0, |node, now| node.delete_pair(now, b"key"))
-        .unwrap();
-    let put = medium.call(0, |node, now| node.put_pair(now, b"key", b"value", None));
-    assert_eq!(put, Err(PutError::InProgress));
 }
 
 struct Tags;

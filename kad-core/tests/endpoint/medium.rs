@@ -6,8 +6,9 @@ use std::net::{Ipv6Addr, SocketAddr};
 
 use bytes::Bytes;
 use kad_core::endpoint::{
-    Config, ConfigBuilder, Endpoint, Event, Output, PutError, PutOptions, Stored,
+    Config, ConfigBuilder, Endpoint, Event, Output, PutErrorKind, PutOptions,
 };
+use kad_core::outcome::Written;
 use kad_core::wire::Scope;
 use kad_core::{
     Announcement, Contact, Duration, Instant, Key, Keypair, Now, Record, SignedVersion, UnixTime,
@@ -204,15 +205,17 @@ impl Medium {
         }
     }
 
+    /// Writes a record, and waits for all its holders.
     pub(super) fn put(
         &mut self,
         node: u8,
         record: &Record,
         options: PutOptions,
-    ) -> Result<Stored<SocketAddr>, PutError> {
+    ) -> Result<Written<SocketAddr>, PutErrorKind> {
+        let options = options.wait_for_all(true);
         let query = self.call(node, |node, now| node.put(now, record.clone(), options))?;
         match self.next_event(node) {
-            Event::Put(id, result) if id == query => result,
+            Event::Put(id, result) if id == query => result.map_err(|error| error.kind),
             event => panic!("{event:?}"),
         }
     }

@@ -1,14 +1,9 @@
 //! A put is `Ok` only if it was stored.
 
-use kad_core::endpoint::{Event, PutError, PutOptions};
-use kad_core::{Duration, Verdict};
+use kad_core::Duration;
+use kad_core::endpoint::{Event, PutError, PutErrorKind, PutOptions};
 
 use super::medium::{DAY, MINUTE, Medium, config};
-
-const NO_REPLICA: PutError = PutError::TooFewReplicas {
-    replicas: 0,
-    needed: 1,
-};
 
 fn expecting(version: u64) -> PutOptions {
     PutOptions::default().expected(version)
@@ -21,10 +16,13 @@ fn a_put_fails_if_all_stores_are_full() {
     let mut medium = medium.with_nodes(4);
     let record = medium.immutable(b"value");
     let options = PutOptions::default();
-    assert_eq!(medium.put(0, &record, options), Err(NO_REPLICA));
+    assert_eq!(
+        medium.put(0, &record, options).unwrap_err().to_string(),
+        "quorum not met: 0 of 3 acknowledgements (4 nodes are full)"
+    );
     assert_eq!(
         medium.put(0, &record, options.republish(true)),
-        Err(PutError::NotLeased(Verdict::Full))
+        Err(PutErrorKind::StoreFull)
     );
 }
 
@@ -33,8 +31,11 @@ fn a_node_that_is_cut_off_fails_its_put_and_reports_isolation() {
     let mut medium = Medium::new(config(), 1).with_nodes(2);
     medium.kill(1);
     assert_eq!(
-        medium.put(0, &medium.immutable(b"value"), PutOptions::default()),
-        Err(NO_REPLICA)
+        medium
+            .put(0, &medium.immutable(b"value"), PutOptions::default())
+            .unwrap_err()
+            .to_string(),
+        "quorum not met: 1 of 2 acknowledgements (1 node is unreachable)"
     );
     medium.run(MINUTE);
     assert_eq!(medium.events, [(0, Event::Isolated)]);
@@ -75,7 +76,7 @@ fn an_old_or_unexpected_version_is_a_conflict() {
         let record = medium.signed(9, version, b"other");
         assert_eq!(
             medium.put(1, &record, options),
-            Err(PutError::Conflict { current: 2 })
+            Err(PutErrorKind::Conflict { current: Some(2) })
         );
         assert_eq!(medium.get(2, &record), ["two"]);
     }
@@ -121,7 +122,13 @@ fn a_concurrent_compare_and_swap_succeeds_only_if_its_value_prevails() {
                 }
                 event => assert!(matches!(
                     event,
-                    Event::Put(_, Err(PutError::Conflict { current: 1 }))
+                    Event::Put(
+                        _,
+                        Err(PutError {
+                            kind: PutErrorKind::Conflict { current: Some(1) },
+                            ..
+                        })
+                    )
                 )),
             }
         }
@@ -137,7 +144,7 @@ fn rapid_versions_are_rate_limited() {
             .put(0, &medium.signed(9, version, b""), PutOptions::default())
             .err()
     });
-    assert_eq!(error, Some(PutError::RateLimited));
+    assert_eq!(error, Some(PutErrorKind::RateLimited));
 }
 
 #[test]
@@ -147,11 +154,13 @@ fn options_that_do_not_suit_the_record_are_refused() {
     let record = medium.signed(0, 1, b"value");
     assert_eq!(
         medium.put(0, &record, expecting(1)),
-        Err(PutError::NotASuccessor)
+        Err(PutErrorKind::NotASuccessor)
     );
     assert_eq!(
         medium.put(0, &record, expecting(0).republish(true)),
-        Err(PutError::TtlTooShort)
+        Err(PutErrorKind::TtlTooShort {
+            min: Duration::from_secs(10)
+        })
     );
     assert_eq!(medium.replicas(&record), 0);
 }

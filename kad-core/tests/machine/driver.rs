@@ -6,12 +6,15 @@ use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, LazyLock};
 
+use kad_core::driver::Approval;
 use kad_core::driver::DueRecord;
 use kad_core::driver::contract::Checked;
+use kad_core::operation::{Draft, PutOptions, Writer};
 use kad_core::protocol::{
-    Call, CallAnswer, Failure, FindValue, Found, Offered, Rejection, Request, Response, StoreEntry,
-    Want,
+    Call, CallAnswer, Coverage, Failure, FindValue, Found, Offered, Rejection, Request, Response,
+    StoreEntry, Want,
 };
+use kad_core::quorum::Wait;
 use kad_core::record::ReplicaClass;
 use kad_core::replication::summary::{Difference, Fingerprint, Prefix, Segment};
 use kad_core::{
@@ -160,28 +163,81 @@ impl Choices<'_> {
         (0..many).map(|_| offered(self)).collect()
     }
 
+    fn coverage(&mut self) -> Coverage {
+        let rare = [
+            Coverage::Partial,
+            Coverage::Joining,
+            Coverage::UnknownKind,
+            Coverage::StoresNothing,
+            Coverage::Postponed,
+        ];
+        rare.get(self.below(15)).copied().unwrap_or(Coverage::Full)
+    }
+
+    fn quorum(&mut self) -> Option<usize> {
+        [None, None, Some(0), Some(2), Some(usize::MAX)][self.below(5)]
+    }
+
+    fn draft(&mut self) -> Draft {
+        if self.below(8) > 0 {
+            return self.record().into();
+        }
+        Draft::Pair {
+            writer: Keypair::from_secret(&[1; 32]).into(),
+            key: "key".into(),
+            value: (self.below(2) == 0).then(|| "value".into()),
+        }
+    }
+
+    fn put_options(&mut self) -> PutOptions {
+        PutOptions::default()
+            .ttl([None, Some(Duration::from_secs(60)), Some(Duration::MAX)][self.below(3)])
+            .republish(self.below(4) == 0)
+            .quorum(self.quorum())
+            .expected((self.below(8) == 0).then_some(0))
+    }
+
+    fn writer(&mut self) -> Writer {
+        let parameters = Parameters::default();
+        let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+        let mut writer = Writer::new(rules, [Keypair::from_secret(&[1; 32])]);
+        writer.clock = (self.below(8) == 0).then_some(Duration::MAX);
+        writer
+    }
+
     fn command(&mut self) -> Command<u32> {
         any_variant!(self, {
             Command::FindNode { .. } => Command::FindNode { target: self.key() },
             Command::FindHolders { .. } => Command::FindHolders { key: self.key() },
             Command::Trace { .. } => Command::Trace { target: self.key() },
             Command::Locate { .. } => Command::Locate { id: self.id() },
-            Command::FindValue { .. } => Command::FindValue {
+            Command::Get { .. } => Command::Get {
                 key: self.key(),
                 kind: self.kind(),
                 read: [
                     Read::First,
-                    Read::Quorum(2),
+                    Read::Quorum,
                     Read::Providers(3),
                     Read::CountReplicas,
-                    Read::Quorum(0),
+                    Read::All,
                 ][self.below(5)],
+                quorum: self.quorum(),
+            },
+            Command::Put { .. } => Command::Put {
+                draft: self.draft(),
+                options: self.put_options(),
+                writer: self.writer(),
+            },
+            Command::PutMany { .. } => Command::PutMany {
+                drafts: (0..[0, 1, 3, 20][self.below(4)]).map(|_| self.draft()).collect(),
+                options: self.put_options(),
+                writer: self.writer(),
             },
             Command::Store { .. } => Command::Store {
                 record: self.record(),
                 expected: [None, Some(0)][self.below(2)],
                 republish: self.below(2) == 0,
-                quorum: [1, 15, usize::MAX][self.below(3)],
+                wait: [Wait::Replicas(1), Wait::Quorum, Wait::All][self.below(3)],
             },
             Command::StoreMany { .. } => Command::StoreMany {
                 records: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.record()).collect(),
@@ -350,7 +406,7 @@ impl Choices<'_> {
 
     fn values(&mut self) -> Response<u32> {
         Response::Values {
-            is_partial: self.below(4) == 0,
+            coverage: self.coverage(),
             found: self.found(),
             next: [None, Some(self.id().into())][self.below(2)],
             closer: self.contacts(),
@@ -442,10 +498,16 @@ impl Choices<'_> {
 
     fn store_reply(&mut self) -> StoreReply {
         any_variant!(self, {
-            StoreReply::Found { .. } => StoreReply::Found { is_partial: self.below(4) == 0,
+            StoreReply::Found { .. } => StoreReply::Found { coverage: self.coverage(),
                 found: self.found(),
                 next: [None, Some(self.id().into())][self.below(2)],
             },
+            StoreReply::Checked(_) => StoreReply::Checked(match self.below(6) {
+                0 => Approval::Postponed,
+                1 => Approval::Refused(String::new()),
+                n => Approval::Accepted { is_leased: n == 2 },
+            }),
+            StoreReply::LeaseEnded => StoreReply::LeaseEnded,
             StoreReply::Put(_) => StoreReply::Put(self.verdicts()),
             StoreReply::Due(_) => StoreReply::Due((0..self.below(6)).map(|_| self.due_record()).collect()),
             StoreReply::Space(_) => StoreReply::Space(self.below(3) as u64 * 100_000),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kad_core::driver::{MAX_BULK, MAX_REPUBLISHED_REGIONS, Origin};
 use kad_core::limits::Source;
 use kad_core::outcome::{self, Placement, QueryStats};
+use kad_core::quorum::Wait;
 use kad_core::replication::summary::Prefix;
 use kad_core::{Command, Config, Duration, Key, Record, StoreOp, Verdict};
 
@@ -185,7 +186,7 @@ fn a_node_that_cannot_lease_reports_it_for_single_and_bulk_writes() {
             record: records[0].clone(),
             expected: None,
             republish,
-            quorum: 5,
+            wait: Wait::Replicas(5),
         };
         let Ok(outcome::Stored {
             holders, leased, ..

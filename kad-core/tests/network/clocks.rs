@@ -78,7 +78,15 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
             let key = record.key();
             let kind = Kind::Immutable;
             let read = Read::First;
-            let (outcome, _) = world.ask(node, Command::FindValue { key, kind, read });
+            let (outcome, _) = world.ask(
+                node,
+                Command::Get {
+                    key,
+                    kind,
+                    read,
+                    quorum: None,
+                },
+            );
             assert!(
                 matches!(outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),
                 "{node}"

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kad_core::outcome::{ReplicaCensus, Stored};
 use kad_core::protocol::Space;
+use kad_core::quorum::Wait;
 use kad_core::record::{Content, ReplicaClass};
 use kad_core::{
     Command, Config, Duration, Event, Input, Kind, NetworkKind, Parameters, Read, Record, outcome,
@@ -67,7 +68,7 @@ fn chunks(world: &mut Simulation, count: usize, ttl: Duration) -> Vec<Record> {
 
 fn put(world: &mut Simulation, node: u32, record: &Record) -> Stored<u32> {
     world
-        .ask(node, Command::put(record.clone()))
+        .ask(node, Command::store(record.clone()))
         .0
         .expect("a node has answered")
 }
@@ -91,7 +92,7 @@ fn put_many(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Stored
 fn next_put(world: &mut Simulation, node: u32) -> (usize, usize) {
     let chunk = chunks(world, 1, DAY).remove(0);
     let stored = put(world, node, &chunk);
-    (stored.counted, stored.replication_factor)
+    (stored.count.counted(), stored.count.replication_factor)
 }
 
 /// The running nodes that hold a record, closest first.
@@ -135,7 +136,7 @@ fn full_nodes_are_replaced_in_writes_and_in_repair_which_then_goes_idle() {
     assert!(
         results
             .iter()
-            .all(|stored| (stored.counted, stored.replication_factor) == (5, 5))
+            .all(|stored| (stored.count.counted(), stored.count.replication_factor) == (5, 5))
     );
     assert_eq!(count(&mut world, 6), (0, 0));
 
@@ -174,7 +175,7 @@ fn a_read_finds_a_chunk_that_the_twenty_closest_nodes_have_refused() {
     assert!(put(&mut world, writer, &chunk).is_success());
     assert_eq!(holders(&world, &chunk), order[24..29]);
     let found: outcome::Found<u32> = world
-        .ask(writer, Command::get(chunk.key()))
+        .ask(writer, Command::get(chunk.key(), Kind::Immutable))
         .0
         .expect("nodes answer");
     assert_eq!(found.records, [chunk]);
@@ -285,7 +286,7 @@ fn a_write_waits_for_late_machines_that_cannot_be_replaced() {
             world.nodes[late].remote = Duration::from_millis(stall);
         }
         for stored in put_many(&mut world, writer, &records) {
-            assert_eq!(stored.counted, nodes, "{nodes} nodes, {stall} ms");
+            assert_eq!(stored.count.counted(), nodes, "{nodes} nodes, {stall} ms");
         }
         assert_eq!(next_put(&mut world, writer), (nodes, nodes), "{stall} ms");
     }
@@ -347,7 +348,17 @@ fn read_large_values(world: &mut Simulation, prepare: impl Fn(&mut Simulation)) 
     for records in records.chunks(6) {
         let kind = Kind::Immutable;
         let read = Read::Large;
-        let mut start = |key| world.command(reader, Command::FindValue { key, kind, read });
+        let mut start = |key| {
+            world.command(
+                reader,
+                Command::Get {
+                    key,
+                    kind,
+                    read,
+                    quorum: None,
+                },
+            )
+        };
         let reads: Vec<_> = records.iter().map(|record| start(record.key())).collect();
         for read in reads {
             assert_eq!(
@@ -526,7 +537,10 @@ fn a_republication_sends_keys_and_gives_each_holder_the_value_with_its_new_expir
         },
     );
     for (record, stored) in records.iter().zip(&results) {
-        assert_eq!((stored.counted, stored.replication_factor), (5, 5));
+        assert_eq!(
+            (stored.count.counted(), stored.count.replication_factor),
+            (5, 5)
+        );
         for &node in &world.closest(record.key())[..5] {
             let held = world.nodes[node as usize].store.get(&record.slot());
             assert_eq!(held.map(|held| held.raw.expiry()), Some(expiry));
@@ -611,12 +625,12 @@ fn a_leased_record_that_no_peer_accepted_is_republished_within_ten_minutes() {
     (1..3).for_each(|node| world.nodes[node].store.refuses = true);
     let expected = None;
     let republish = true;
-    let quorum = usize::MAX;
+
     let command = Command::Store {
         record: record.clone(),
         expected,
         republish,
-        quorum,
+        wait: Wait::All,
     };
     assert!(
         world

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kad_core::protocol::{Failure, Found, Request, Response};
+use kad_core::protocol::{Coverage, Failure, Found, Request, Response};
 use kad_core::routing::{MAX_HOSTS, Subnets};
 use kad_core::{
     Address, Command, Contact, Duration, Event, Input, Instant, Kademlia, Key, Kind, NodeId, Now,
@@ -109,7 +109,7 @@ impl World {
                 peer_record: None,
             },
             Request::FindValue(ask) => Response::Values {
-                is_partial: false,
+                coverage: Coverage::Full,
                 found: holds
                     .then(|| Found::Record(record.clone()))
                     .into_iter()
@@ -144,7 +144,12 @@ impl World {
         let key = record.key();
         let kind = Kind::Immutable;
         let read = Read::First;
-        let mut find = Some(Command::FindValue { key, kind, read });
+        let mut find = Some(Command::Get {
+            key,
+            kind,
+            read,
+            quorum: None,
+        });
         let mut timer = now.monotonic;
         loop {
             while let Some(output) = out.pop() {
@@ -161,7 +166,7 @@ impl World {
                     Output::Cancel { id } => coming.retain(|(_, other), _| *other != id),
                     Output::Store { id, .. } => {
                         let reply = StoreReply::Found {
-                            is_partial: false,
+                            coverage: Coverage::Full,
                             found: Vec::new(),
                             next: None,
                         };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kad_core::protocol::{Request, Response};
+use kad_core::quorum::Wait;
 use kad_core::{Command, Duration, Key, Record, Verdict, outcome};
 
 use crate::network::records::holds;
@@ -52,7 +53,7 @@ fn non_storing_nodes_are_skipped_by_writes_but_queried_by_lookups() {
             record: record.clone(),
             expected: None,
             republish: false,
-            quorum: usize::MAX,
+            wait: Wait::All,
         };
         let Ok(outcome::Stored { refused, .. }) = world.ask(node, command).0 else {
             panic!("it was not stored")
@@ -119,7 +120,7 @@ fn republishing_replaces_nodes_that_store_nothing_by_the_next_closest() {
             record: record.clone(),
             expected: None,
             republish: true,
-            quorum: usize::MAX,
+            wait: Wait::All,
         };
         let _ = world.ask::<outcome::Stored<_>>(0, command);
     }

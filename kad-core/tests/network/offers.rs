@@ -1,6 +1,7 @@
 //! The bytes of a large value leave its publisher about once, however many replicas there are.
 
 use kad_core::protocol::{MAX_OFFER_HOLDERS, Offered, Rejection, Request, Response};
+use kad_core::quorum::Wait;
 use kad_core::{Command, Config, Duration, Key, NodeId, Record, Verdict, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put};
@@ -197,7 +198,7 @@ fn a_first_holder_with_a_slow_uplink_does_not_send_all_replicas() {
         record: record.clone(),
         expected: None,
         republish: false,
-        quorum: usize::MAX,
+        wait: Wait::All,
     };
     let (_, stats) = world.ask::<outcome::Stored<_>>(order[29], command);
     // All 19 other replicas would take 40 s from that holder.

@@ -247,8 +247,16 @@ fn a_quorum_read_over_a_stalled_link_finds_the_newest_version() {
             insert_directly(&mut world, holder, if index < 3 { &old } else { &new });
         }
         let kind = Kind::Signed;
-        let read = Read::Quorum(5);
-        let (outcome, _) = world.ask(closest[40], Command::FindValue { key, kind, read });
+        let read = Read::Quorum;
+        let (outcome, _) = world.ask(
+            closest[40],
+            Command::Get {
+                key,
+                kind,
+                read,
+                quorum: None,
+            },
+        );
         let Ok(outcome::Found { records, .. }) = outcome else {
             panic!("{outcome:?}");
         };

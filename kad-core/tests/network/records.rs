@@ -4,6 +4,7 @@ use std::slice::from_ref;
 
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
+use kad_core::quorum::Wait;
 use kad_core::{
     Announcement, Command, Config, Duration, Keypair, Kind, NetworkId, Parameters, Read, Record,
     Rules, SignedVersion, StoreOp, UnixTime, Verdict, outcome,
@@ -58,7 +59,7 @@ pub(crate) fn put(
         record: record.clone(),
         expected: None,
         republish,
-        quorum: usize::MAX,
+        wait: Wait::All,
     };
     match world.ask(node, command).0 {
         Ok(outcome::Stored {
@@ -83,10 +84,11 @@ pub(crate) fn put(
 }
 
 fn find(world: &mut Simulation, node: u32, record: &Record, read: Read) -> Vec<Record> {
-    let command = Command::FindValue {
+    let command = Command::Get {
         key: record.key(),
         kind: record.kind(),
         read,
+        quorum: None,
     };
     match world.ask(node, command).0 {
         Ok(outcome::Found { records, .. }) => records,
@@ -140,7 +142,7 @@ fn every_node_can_read_stored_records() {
     for node in (0..80).step_by(9) {
         assert_eq!(find(&mut world, node, &file, Read::First), from_ref(&file));
         assert_eq!(
-            find(&mut world, node, &second, Read::Quorum(6)),
+            find(&mut world, node, &second, Read::Quorum),
             from_ref(&second)
         );
         let mut found = find(&mut world, node, &providers[0], Read::Providers(100));
@@ -238,10 +240,11 @@ fn a_count_of_replicas_transfers_no_records() {
     let now = world.unix();
     let record = record_at(1, 7, b"counted", now);
     put(&mut world, 5, &record, false);
-    let command = Command::FindValue {
+    let command = Command::Get {
         key: record.key(),
         kind: Kind::Signed,
         read: Read::CountReplicas,
+        quorum: None,
     };
     let Ok(outcome::Found {
         records, holders, ..
@@ -281,7 +284,7 @@ fn a_read_repairs_holders_of_an_older_version() {
     let reader = *world.closest(key).last().expect("sixty nodes");
     assert_eq!(
         // More than there can be, so all holders are asked.
-        find(&mut world, reader, &first, Read::Quorum(60)),
+        find(&mut world, reader, &first, Read::All),
         from_ref(&second)
     );
     world.run_for(Duration::from_secs(10));
@@ -301,7 +304,7 @@ fn a_write_that_expects_an_earlier_version_is_a_conflict() {
         record: record_at(1, 3, b"new", now),
         expected: Some(0),
         republish: false,
-        quorum: usize::MAX,
+        wait: Wait::All,
     };
     let Ok(outcome::Stored {
         holders, refused, ..
@@ -337,7 +340,7 @@ fn reads_survive_the_sudden_failure_of_a_quarter_of_the_holders() {
     for node in world.living().step_by(10).collect::<Vec<_>>() {
         assert_eq!(find(&mut world, node, &file, Read::First), from_ref(&file));
         assert_eq!(
-            find(&mut world, node, &peer_record, Read::Quorum(6)),
+            find(&mut world, node, &peer_record, Read::Quorum),
             from_ref(&peer_record)
         );
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
 use kad_core::protocol::{Request, Response, StoreEntry};
+use kad_core::quorum::Wait;
 use kad_core::{Command, Config, Duration, NodeId, Parameters, Record, StoreOp, Verdict, outcome};
 
 use crate::network::records::{DAY, holds, immutable, put, record_at};
@@ -313,7 +314,7 @@ fn a_rate_limited_writer_learns_which_peers_refused() {
             record: record_at(9, version, b"value", now),
             expected: None,
             republish: false,
-            quorum: usize::MAX,
+            wait: Wait::All,
         };
         match world.ask(3, command).0 {
             Ok(outcome::Stored { refused: peers, .. }) => refused.push(peers),

@@ -34,10 +34,11 @@ fn ranks(world: &Simulation, record: &Record) -> Vec<usize> {
 }
 
 fn is_found(world: &mut Simulation, node: u32, record: &Record) -> bool {
-    let command = Command::FindValue {
+    let command = Command::Get {
         key: record.key(),
         kind: Kind::Immutable,
         read: Read::First,
+        quorum: None,
     };
     matches!(world.ask(node, command).0, Ok(outcome::Found { records, .. }) if !records.is_empty())
 }

@@ -322,13 +322,20 @@ impl Simulation {
     }
 
     /// Gives a node a command and runs the world until it ends.
-    pub(crate) fn ask<T: Outcome<u32>>(&mut self, node: u32, command: Command<u32>) -> Ended<T> {
+    pub(crate) fn ask<T: Outcome<u32, Error = QueryError>>(
+        &mut self,
+        node: u32,
+        command: Command<u32>,
+    ) -> Ended<T> {
         let query = self.command(node, command);
         self.wait(query)
     }
 
     /// Runs the world until a query ends.
-    pub(crate) fn wait<T: Outcome<u32>>(&mut self, query: (u32, QueryId)) -> Ended<T> {
+    pub(crate) fn wait<T: Outcome<u32, Error = QueryError>>(
+        &mut self,
+        query: (u32, QueryId),
+    ) -> Ended<T> {
         loop {
             if let Some(ended) = self.outcomes.remove(&query) {
                 let ended = ended.finished().expect("the outcome of this command");

@@ -10,10 +10,11 @@ fn false_alarms(world: &mut Simulation, nodes: u32, reads: u32) -> u64 {
     for read in 0..reads {
         let key = world.rng.key();
         let kind = Kind::Immutable;
-        let command = Command::FindValue {
+        let command = Command::Get {
             key,
             kind,
             read: Read::First,
+            quorum: None,
         };
         let _ = world.ask::<outcome::Found<_>>(read % nodes, command);
     }

@@ -17,6 +17,10 @@ const CHUNKS_PER_READ: usize = 32;
 /// Interval of progress reports, below the shortest request deadline of about 100 ms.
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The fewest bytes that count as progress. Each report restarts the deadline of a request, so a
+/// peer has to send this much within each timeout. One full packet has more, however slow its link.
+const MIN_PROGRESS_BYTES: usize = 1024;
+
 /// Sends one frame. Resets the stream unless the whole frame was written.
 pub(super) struct FrameSender {
     stream: SendStream,
@@ -102,10 +106,13 @@ pub(super) async fn read_frame(
     progress: &(dyn Fn(bool) + Sync),
 ) -> Result<(), ReadFrameError> {
     let mut reported = Instant::now();
+    let mut reported_bytes = 0;
     while read_part(recv, frame, limit).await? {
-        if reported.elapsed() >= PROGRESS_INTERVAL {
+        let has_progress = frame.len() >= reported_bytes + MIN_PROGRESS_BYTES;
+        if has_progress && reported.elapsed() >= PROGRESS_INTERVAL {
             progress(true);
             reported = Instant::now();
+            reported_bytes = frame.len();
         }
     }
     Ok(())

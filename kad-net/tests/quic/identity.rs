@@ -74,7 +74,7 @@ async fn a_node_of_another_network_is_refused_with_that_reason() {
 #[tokio::test]
 async fn a_client_without_a_certificate_is_refused() {
     let a = node(1);
-    let plain = Plain::new(None, &format!("nkad/12/{}", network()));
+    let plain = Plain::new(None, &format!("nkad/13/{}", network()));
     // In TLS 1.3 the client is done first, and is refused a moment later.
     if let Ok(connection) = plain.try_connect(&a).await {
         let reason = soon(connection.closed()).await;
@@ -90,7 +90,7 @@ async fn a_client_without_a_certificate_is_refused() {
 #[tokio::test]
 async fn a_client_with_the_certificate_of_another_key_is_refused() {
     let a = node(1);
-    let alpn = format!("nkad/12/{}", network());
+    let alpn = format!("nkad/13/{}", network());
     for (signer, accepted) in [(3, 0), (2, 1)] {
         let mut plain = Plain::new(None, &alpn);
         let credentials = credentials(&key(2), &key(signer));
@@ -103,20 +103,25 @@ async fn a_client_with_the_certificate_of_another_key_is_refused() {
     }
 }
 
+/// A QUIC server with the certificate of node 2, which signs with the key of node `signer`.
+pub(super) fn plain_server(signer: u8) -> quinn::Endpoint {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut tls = rustls::ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(credentials(&key(2), &key(signer)));
+    tls.alpn_protocols = vec![format!("nkad/13/{}", network()).into_bytes()];
+    let tls = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
+    let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
+
+    quinn::Endpoint::server(config, SocketAddr::from(([127, 0, 0, 1], 0))).unwrap()
+}
+
 #[tokio::test]
 async fn a_server_with_the_certificate_of_another_key_is_refused() {
     for (signer, is_accepted) in [(3, false), (2, true)] {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let mut tls = rustls::ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .unwrap()
-            .with_no_client_auth()
-            .with_cert_resolver(credentials(&key(2), &key(signer)));
-        tls.alpn_protocols = vec![format!("nkad/12/{}", network()).into_bytes()];
-        let tls = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
-        let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
-        let server =
-            quinn::Endpoint::server(config, SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let server = plain_server(signer);
         let a = node(1);
         let address = server.local_addr().unwrap().into();
         let accept = async { server.accept().await.unwrap().await };

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use kad_core::protocol::{FindValue, Request, Response, Want};
+use kad_core::protocol::{Coverage, FindValue, Request, Response, Want};
 use kad_core::{Contact, Key, Kind, NodeId};
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::split_address;
@@ -64,7 +64,7 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
             assert_eq!(
                 codec().decode_response(NOW, frame, &asked),
                 Ok(Response::Values {
-                    is_partial: false,
+                    coverage: Coverage::Full,
                     found,
                     next,
                     closer

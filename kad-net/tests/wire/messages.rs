@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use kad_core::protocol::{
-    Call, CallAnswer, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
-    MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry, Want,
+    Call, CallAnswer, Coverage, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS,
+    MAX_PEER_RECORD_BYTES, MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry, Want,
 };
 use kad_core::record::{MARK_MASK, ReplicaClass};
 use kad_core::replication::summary::{
@@ -401,9 +401,9 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         kind().prop_flat_map(found),
         option::of(subkey()),
         contacts(family),
-        any::<bool>(),
+        prop::sample::select(&COVERAGES[..]),
     )
-        .prop_map(|((asked, found), next, closer, is_partial)| {
+        .prop_map(|((asked, found), next, closer, coverage)| {
             // The next page comes after this one.
             let last = found.last().and_then(|found| page_key(&asked, found));
             let next = next.filter(|&next| {
@@ -412,7 +412,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             (
                 Request::FindValue(asked),
                 Response::Values {
-                    is_partial: is_partial && asked.kind.has_subkeys(),
+                    coverage,
                     found,
                     next,
                     closer,
@@ -512,3 +512,12 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
     };
     exchange.boxed()
 }
+
+/// The coverages in the order of their codes in the specification.
+pub(crate) const COVERAGES: [Coverage; 5] = [
+    Coverage::Full,
+    Coverage::Partial,
+    Coverage::Joining,
+    Coverage::UnknownKind,
+    Coverage::StoresNothing,
+];

@@ -236,8 +236,8 @@ proptest! {
                 let extensions = peer_record.iter().map(|peer_record| (1, peer_record.as_bytes().to_vec())).collect();
                 oracle!(&frame, (Contacts<V4>, Extensions), (contacts(closer, v4), extensions));
             }
-            Response::Values { found, next, closer, is_partial } => {
-                prop_assert_eq!(frame[2], u8::from(*is_partial) * 2);
+            Response::Values { found, next, closer, coverage } => {
+                prop_assert_eq!(super::messages::COVERAGES[usize::from(frame[2] / 2)], *coverage);
                 let next = next.map(kad_core::Subkey::to_bytes);
                 let closer = contacts(closer, v4);
                 // Records or digests, never both.

@@ -7,7 +7,7 @@ mod summaries;
 mod values;
 
 use bytes::Bytes;
-use kad_core::protocol::{FindValue, Found, Request, Response, Want};
+use kad_core::protocol::{Coverage, FindValue, Found, Request, Response, Want};
 use kad_core::{Announcement, Key, Record, Rules, SignedVersion, UnixTime};
 use kad_net::wire::{Codec, DecodeError};
 
@@ -35,7 +35,7 @@ fn find(record: &Record) -> FindValue {
 fn values(found: Vec<Found>, next: Option<kad_core::Subkey>) -> Response<Sockets> {
     let closer = Vec::new();
     Response::Values {
-        is_partial: false,
+        coverage: Coverage::Full,
         found,
         next,
         closer,

@@ -1,6 +1,6 @@
 //! What is encoded is decoded again, and stays within a frame.
 
-use kad_core::protocol::{Found, MAX_CLOSER, MAX_RECORDS, Request, Response, StoreEntry};
+use kad_core::protocol::{Coverage, Found, MAX_CLOSER, MAX_RECORDS, Request, Response, StoreEntry};
 use kad_core::record::{MAX_RECORD, MAX_VALUE};
 use kad_core::{Contact, Kind, NodeId, Record, Subkey, Verdict};
 use kad_net::MAX_FRAME;
@@ -52,7 +52,7 @@ fn the_largest_messages_fit_into_a_frame() {
         want: kad_core::protocol::Want::Record,
     });
     let values = Response::Values {
-        is_partial: false,
+        coverage: Coverage::Full,
         found: vec![Found::Record(record.clone())],
         next: Some(Subkey::from_bytes([0xff; 32])),
         closer: widest_contacts(MAX_CLOSER),
@@ -185,7 +185,7 @@ fn a_record_that_has_just_expired_is_left_out_of_a_response() {
         want: kad_core::protocol::Want::Record,
     });
     let values = Response::<Sockets>::Values {
-        is_partial: false,
+        coverage: Coverage::Full,
         found: vec![Found::Record(record)],
         next: None,
         closer: Vec::new(),

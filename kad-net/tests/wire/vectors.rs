@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use kad_core::protocol::{
-    Call, CallAnswer, FindValue, Found, Offered, Rejection, Request, Response, Space, StoreEntry,
-    Want,
+    Call, CallAnswer, Coverage, FindValue, Found, Offered, Rejection, Request, Response, Space,
+    StoreEntry, Want,
 };
 use kad_core::record::{Content, immutable_key, signed_key};
 use kad_core::replication::summary::{Difference, Fingerprint, Prefix, Segment};
@@ -330,7 +330,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         version: version.map(Into::into),
     };
     let values = |found, next, closer| Response::Values {
-        is_partial: false,
+        coverage: Coverage::Full,
         found,
         next,
         closer,
@@ -421,7 +421,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             Response::Values {
                 found: vec![Found::Record(typed())],
                 next: None,
-                is_partial: true,
+                coverage: Coverage::Partial,
                 closer: Vec::new(),
             },
         ),

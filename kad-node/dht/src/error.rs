@@ -6,6 +6,8 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kad_core::operation::{PutError, PutErrorKind};
+use kad_core::quorum::{Reason, Shortfall};
 use kad_core::{ErrorChain, NodeId, QueryError, RecordError, RecordTypeId, TooManyBans};
 use kad_net::admission::InvalidGateConfig;
 use kad_net::quic::BindError;
@@ -22,8 +24,9 @@ pub enum SpawnError {
     #[error(transparent)]
     Bind(#[from] BindError),
     /// The listening or external address has this port. Peers at public addresses ignore ports below
-    /// 1024 ([`Scope::Global`](crate::net::Scope::Global)), so the node could never become their server.
-    /// A node may use such a port if it listens at a private address, and has no public bootstrap node.
+    /// 1024 ([`Scope::Global`](crate::net::Scope::Global)), so the node could never become their
+    /// server. A node may use such a port if it listens at a private address, and has no public
+    /// bootstrap node.
     #[error("port {0} cannot be used: peers at public addresses ignore ports below 1024")]
     SystemPort(u16),
     /// The store could not be opened.
@@ -103,28 +106,30 @@ pub enum SpawnError {
 pub enum NodeError {
     /// The query failed.
     #[error(transparent)]
-    Query(#[from] QueryError),
+    Query(QueryError),
     /// The record is invalid, for instance too large.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// Too few nodes acknowledged the record. Those that did store it until it expires.
-    #[error("{}", .replicas.shortfall(*.needed))]
-    TooFewReplicas {
-        /// The replicas that were made, and why others are missing.
-        replicas: ReplicaCount,
-        /// The number that was needed.
-        needed: usize,
+    /// Too few nodes have acknowledged a write, or have answered a read that has found nothing. The
+    /// message names the most frequent cause.
+    #[error("{shortfall}")]
+    QuorumNotMet {
+        /// The missing acknowledgements or answers, and their cause.
+        shortfall: Shortfall,
+        /// The replicas that a write has made, which stay until they expire; `None` if nothing was
+        /// sent.
+        replicas: Option<Box<ReplicaCount>>,
     },
     /// This node could not lease the record. Other nodes may have stored it.
     #[error(
         "the local store could not lease it: the disk failed, or the store is overloaded; try again"
     )]
     NotLeased,
-    /// The TTL of a leased record is too short to republish it in time. No node has stored it.
-    #[error("a republished record needs a TTL of at least {} s; give a longer \
-             ttl", .min.as_secs())]
+    /// The TTL is below 1 s, or below 10 s for a record that is to be republished. No node has
+    /// stored the record.
+    #[error("the TTL must be at least {} s for this write", .min.as_secs())]
     TtlTooShort {
-        /// The shortest TTL that can be republished.
+        /// The shortest TTL with these options.
         min: std::time::Duration,
     },
     /// This node could not lease the record, because its store has reached `Limits::max_bytes`, or
@@ -135,8 +140,8 @@ pub enum NodeError {
     /// faster.
     #[error("{}, which conflicts with this write; read it again", describe_version(*.current))]
     Conflict {
-        /// The newest version that a holder reported; 0 if there is none.
-        current: u64,
+        /// The newest version that a holder reported; `None` if the record does not exist.
+        current: Option<u64>,
     },
     /// The rate limit is exceeded: 1 write/s per key, with a burst of 14.
     #[error("rate limit exceeded: 1 write/s per key; wait a second before the next write")]
@@ -171,8 +176,8 @@ pub enum NodeError {
     /// No usable node answers at an address.
     #[error(transparent)]
     Peer(Box<PeerError>),
-    /// The operation has panicked with this message, for instance in a [`Backend`](crate::local_store::Backend).
-    /// The node continues.
+    /// The operation has panicked with this message, for instance in a
+    /// [`Backend`](crate::local_store::Backend). The node continues.
     #[error("the operation has panicked: {0}")]
     Panicked(String),
 }
@@ -187,12 +192,76 @@ impl NodeError {
         }
     }
 
+    /// Whether the operation has failed because this node reaches no storing peer.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        match self.reason() {
+            Self::Query(QueryError::NoContacts) => true,
+            Self::QuorumNotMet { shortfall, .. } => {
+                shortfall.cause.is_some_and(|cause| match cause.reason {
+                    Reason::PeersLost | Reason::NotJoined => true,
+                    Reason::Unreachable => cause.is_unanimous,
+                    _ => false,
+                })
+            }
+            _ => false,
+        }
+    }
+
     /// Marks the error of a write whose record was sent.
     #[must_use]
     pub fn unconfirmed(self) -> Self {
         match self {
             Self::Unconfirmed(_) => self,
             cause => Self::Unconfirmed(Box::new(cause)),
+        }
+    }
+}
+
+impl From<QueryError> for NodeError {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::QuorumNotMet(shortfall) => Self::QuorumNotMet {
+                shortfall,
+                replicas: None,
+            },
+            QueryError::Undecided => Self::Undecided,
+            error => Self::Query(error),
+        }
+    }
+}
+
+impl From<PutErrorKind> for NodeError {
+    fn from(kind: PutErrorKind) -> Self {
+        match kind {
+            PutErrorKind::Record(error) => error.into(),
+            PutErrorKind::Query(error) => error.into(),
+            PutErrorKind::Denied(reason) => Refusal::new(reason).into(),
+            PutErrorKind::TtlTooShort { min } => Self::TtlTooShort { min },
+            PutErrorKind::NotRepublishable => Self::NotRepublishable,
+            PutErrorKind::RateLimited => Self::RateLimited,
+            PutErrorKind::Conflict { current } => Self::Conflict { current },
+            PutErrorKind::QuorumNotMet {
+                shortfall,
+                replicas,
+            } => Self::QuorumNotMet {
+                shortfall,
+                replicas: Some(replicas),
+            },
+            PutErrorKind::StoreFull => Self::StoreFull,
+            PutErrorKind::StoreFailed => Self::NotLeased,
+            other => Refusal::new(other.to_string()).into(),
+        }
+    }
+}
+
+impl From<PutError> for NodeError {
+    fn from(error: PutError) -> Self {
+        let reason = Self::from(error.kind);
+        if error.may_spread {
+            reason.unconfirmed()
+        } else {
+            reason
         }
     }
 }
@@ -303,10 +372,10 @@ fn describe_attempt(bootstrap: &[PeerError], lookup: Option<QueryError>) -> Stri
 }
 
 /// The state of a record in the message of a conflict.
-fn describe_version(version: u64) -> String {
+fn describe_version(version: Option<u64>) -> String {
     match version {
-        0 => "the record does not exist".to_owned(),
-        _ => format!("the record has version {version}"),
+        None => "the record does not exist".to_owned(),
+        Some(version) => format!("the record has version {version}"),
     }
 }
 

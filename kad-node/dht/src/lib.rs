@@ -119,8 +119,10 @@ pub mod net {
     pub use crate::node::{ConnectError, Destination};
 }
 
-/// The handles for the kinds of record, and the bulk operations.
+/// The handles for the kinds of record, the bulk operations, and the causes of a missed quorum.
 pub mod operations {
+    pub use kad_core::quorum::{Cause, Reason, Shortfall};
+
     pub use crate::node::operations::{
         GetMany, ImmutableValues, Providers, PutMany, Records, SignedRecords, kind,
     };

@@ -10,8 +10,6 @@ mod external_address;
 mod health;
 pub(super) mod holders;
 pub(super) mod hooks;
-mod key_value;
-mod leasing_writes;
 mod leave;
 mod local;
 mod locate;
@@ -20,12 +18,10 @@ pub(super) mod operations;
 mod peers;
 mod query;
 mod records;
-mod replicas;
 mod results;
 mod signed;
 mod survey;
 mod typed;
-mod version_cache;
 mod watch;
 mod write;
 
@@ -33,9 +29,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-use kad_core::limits::WriteLimits;
+use kad_core::driver::QUERY_TIMEOUT;
 use kad_core::outcome::{self};
 use kad_core::{
     Command, Config, Contact, Event, Key, Keypair, NetworkId, NetworkKind, NodeId, Parameters,
@@ -50,7 +45,6 @@ use kad_store::{Reader, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio::sync::watch::Receiver;
-use tokio::time::Instant;
 
 pub use self::call::CallError;
 pub(crate) use self::connect::PeerConnector;
@@ -59,8 +53,6 @@ pub use self::diagnostics::Diagnostics;
 pub use self::extend_ttl::Extended;
 pub use self::health::{ApplicationProblem, Health, HealthProblem, HealthState};
 pub(super) use self::hooks::Applications;
-pub use self::key_value::Pair;
-pub(super) use self::leasing_writes::LeasingWrites;
 pub use self::leave::{Cluster, ForgetError, LeaveError, LeaveProgress};
 pub use self::local::{LocalRecord, LocalStore, Revalidated};
 pub use self::locate::NodeLocation;
@@ -68,16 +60,12 @@ pub use self::many::{BatchReport, KeyOutcome};
 pub use self::peers::{Ban, Peers};
 pub use self::query::{Answers, PeerAnswer};
 pub use self::records::topic_key;
-pub use self::replicas::ReplicaCount;
 pub use self::results::{
-    Closest, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
+    Closest, Pair, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
 };
 pub(super) use self::typed::CatchPanics;
-pub(crate) use self::version_cache::VersionCache;
 pub use self::watch::Change;
 pub(crate) use self::watch::Subscriptions;
-pub(super) use self::write::RecordLocks;
-pub use self::write::WriteOptions;
 use crate::connectivity::duplicate::Conflict;
 use crate::connectivity::mode::Reachability;
 use crate::connectivity::peer_record::PublisherHandle;
@@ -96,6 +84,8 @@ use crate::storage::saved_state::SavedState;
 use crate::storage::{Storage, StorageStats};
 use crate::tasks::{TaskGuard, Tasks};
 use crate::transport::NodeTransport;
+pub use kad_core::operation::{DEFAULT_TTL, PutOptions};
+pub use kad_core::quorum::ReplicaCount;
 
 /// A handle to a running node. Clones share the node, which stops with [`shutdown`](Self::shutdown)
 /// or when the last clone is dropped.
@@ -113,7 +103,7 @@ pub struct Node {
 
 pub(super) struct Inner {
     pub(super) engine: DriverHandle,
-    pub(super) keypair: Keypair,
+    pub(super) keypair: Arc<Keypair>,
     pub(super) network: NetworkId,
     pub(super) rules: Rules,
     /// The configuration of the state machine.
@@ -124,18 +114,9 @@ pub(super) struct Inner {
     pub(super) reachability: Option<Receiver<Reachability>>,
     /// `None` if the node publishes no peer record.
     pub(super) publisher: Option<PublisherHandle>,
-    /// The newest versions of signed records and key-value pairs that this node has read or
-    /// written.
-    pub(super) version_cache: Mutex<VersionCache>,
     pub(super) subscriptions: Subscriptions,
     /// The keys that sign republications of leased records.
     pub(super) signers: Arc<[Keypair]>,
-    pub(super) record_locks: RecordLocks,
-    pub(super) leasing_writes: LeasingWrites,
-    /// The rates at which this node has written its records.
-    pub(super) write_limits: Mutex<WriteLimits>,
-    /// The origin of the clock of `write_limits`.
-    pub(super) started: Instant,
     pub(super) policy: Arc<Policy>,
     pub(super) gate: Gate,
     pub(super) handlers: Arc<Handlers>,
@@ -402,7 +383,10 @@ impl Node {
         self.inner.events.subscribe()
     }
 
-    /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work,
+    /// Stops the node once its acknowledged writes have sent their remaining replicas, which takes
+    /// 60 s at most.
+    ///
+    /// The node withdraws its peer record, which takes a second at most, refuses new work,
     /// cancels queries, flushes the store, saves the contacts, and closes the connections. It hands
     /// no records over; a node that will not return should [`leave`](Cluster::leave) first. It
     /// waits at most 5 s for the store.
@@ -410,6 +394,13 @@ impl Node {
     /// # Errors
     /// [`NodeError::Stopped`] if it was called before.
     pub async fn shutdown(&self) -> Result<ShutdownReport, NodeError> {
+        // Other handles may keep writing, so the wait has a limit.
+        let _ = tokio::time::timeout(QUERY_TIMEOUT, self.background_writes_ended()).await;
+        self.stop().await
+    }
+
+    /// Stops the node without waiting for its writes.
+    pub(crate) async fn stop(&self) -> Result<ShutdownReport, NodeError> {
         // Another process with this key still needs the record.
         if let Some(publisher) = &self.inner.publisher
             && !self.diagnostics().has_duplicate_key()
@@ -457,6 +448,3 @@ impl fmt::Debug for Node {
             .finish_non_exhaustive()
     }
 }
-
-/// The default TTL of records, 24 hours (Kademlia paper, section 2.5).
-pub const DEFAULT_TTL: Duration = Duration::from_secs(24 * 3600);

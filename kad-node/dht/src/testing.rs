@@ -237,7 +237,7 @@ impl Network {
         self.0.transport.disconnect(address);
         if let Some(running) = running {
             // The node may have stopped before.
-            let _ = running.shutdown().await;
+            let _ = running.stop().await;
         }
     }
 

@@ -28,11 +28,11 @@ pub use crate::engine::holdings::Check;
 pub use crate::environment::Environment;
 pub use crate::node::holders::{HolderCount, HolderCounter};
 pub use crate::node::hooks::{Application, HookFuture};
-pub use crate::node::{Extended, WriteOptions};
+pub use crate::node::{Extended, PutOptions};
 pub use crate::storage::Storage;
 pub use crate::storage::hooks::StoreHooks;
 pub use crate::tasks::{TaskGuard, Tasks};
-use crate::{Builder, Node, NodeError, Put, ReplicaCount, SpawnError, Value};
+use crate::{Builder, Node, NodeError, Put, SpawnError, Value};
 
 pub mod atomic_file;
 pub mod private;
@@ -58,15 +58,9 @@ pub fn problem(
 }
 
 /// Replaces all options of a write, whether they apply to its kind or not.
-pub fn with_options<K>(mut put: Put<K>, options: WriteOptions) -> Put<K> {
+pub fn with_options<K>(mut put: Put<K>, options: PutOptions) -> Put<K> {
     *put.options() = options;
     put
-}
-
-/// Explains why a write has fewer than `needed` replicas, in the words of the node's own errors.
-#[must_use]
-pub fn shortfall(count: &ReplicaCount, needed: usize) -> String {
-    count.shortfall(needed)
 }
 
 /// The parts and operations of a running node that are not in its API.
@@ -201,7 +195,7 @@ impl<'a> Internals<'a> {
         keys: Vec<Key>,
         class: ReplicaClass,
         expiry: UnixTime,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<Extended, NodeError> {
         self.node.extend_ttl(keys, class, expiry, options).await
     }
@@ -216,7 +210,7 @@ impl<'a> Internals<'a> {
 
     /// The bytes of new records of a class that writes with these options can still store. `None`
     /// if that is unknown: the network has more than k nodes, or too few of them answer.
-    pub async fn capacity(self, class: ReplicaClass, options: WriteOptions) -> Option<u64> {
+    pub async fn capacity(self, class: ReplicaClass, options: PutOptions) -> Option<u64> {
         self.node.capacity(class, options).await
     }
 

@@ -18,8 +18,8 @@ from ._errors import (
     NotFound,
     NotRunning,
     PartialTree,
+    QuorumNotMet,
     StartFailed,
-    TooFewReplicas,
     Unavailable,
 )
 from ._files import Files
@@ -67,7 +67,7 @@ __all__ = [
     "StartFailed",
     "Status",
     "StoredFile",
-    "TooFewReplicas",
+    "QuorumNotMet",
     "Unavailable",
     "Written",
     "program",

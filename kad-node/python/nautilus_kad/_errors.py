@@ -52,7 +52,7 @@ class Unavailable(KadError):
     """The call may succeed later. A write may have taken effect."""
 
 
-class TooFewReplicas(Unavailable):
+class QuorumNotMet(Unavailable):
     """Too few nodes have acknowledged a write; `replicas` has their number."""
 
 
@@ -81,7 +81,7 @@ _CODES: dict[type[KadError], str] = {
     NoSpace: "no_space",
     Unavailable: "client_too_slow connection_failed incomplete no_answer no_peers rate_limited store_failed "
     "unavailable",
-    TooFewReplicas: "too_few_replicas",
+    QuorumNotMet: "quorum_not_met",
     NotRunning: "not_running",
 }
 _CLASSES = {code: kind for kind, codes in _CODES.items() for code in codes.split()}

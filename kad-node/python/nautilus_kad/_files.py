@@ -86,7 +86,7 @@ class Files:
             local: Keeps a full copy on this member. Other nodes always keep one.
 
         Raises:
-            TooFewReplicas, NoSpace: If the network has not taken the file.
+            QuorumNotMet, NoSpace: If the network has not taken the file.
         """
         query = dict(label=label, name=name, keep=keep, ttl=ttl, encrypt=encrypt, quorum=quorum, local=local)
         return await self._upload(data, query | {"allow_empty": allow_empty}, {"Kad-Secret": secret and secret.strip()})

@@ -6,6 +6,7 @@ use axum::Json;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use kad_core::quorum::Reason;
 use kad_core::{ErrorChain, QueryError, RecordError};
 
 use super::types::{Code, MissingReplicas, Problem, Replicas};
@@ -70,7 +71,7 @@ impl Problem {
         let problem = match reason {
             // The status 429 tells a client that nothing was written.
             NodeError::RateLimited => {
-                Self::new(Code::TooFewReplicas, detail).with_hint("write the record less often")
+                Self::new(Code::QuorumNotMet, detail).with_hint("write the record less often")
             }
             _ => Self::caused_by(reason.clone(), detail),
         };
@@ -136,7 +137,7 @@ impl From<NodeError> for Problem {
             NodeError::Query(QueryError::NoContacts) => {
                 problem(Code::NoPeers).with_hint("'kad-node status' says how to get peers")
             }
-            NodeError::Query(QueryError::TooMany)
+            NodeError::Query(QueryError::TooMany | QueryError::StillJoining)
             | NodeError::NotLeased
             | NodeError::Undecided
             | NodeError::Stopped => problem(Code::Unavailable),
@@ -154,24 +155,36 @@ impl From<NodeError> for Problem {
             NodeError::TtlTooShort { .. } => problem(Code::NetworkLimit),
             NodeError::Denied(_) | NodeError::Record(RecordError::Denied) => problem(Code::Denied),
             NodeError::Record(_) => problem(Code::InvalidRecord),
-            NodeError::TooFewReplicas { replicas, .. } => {
-                let code = match replicas {
-                    _ if replicas.replicas > 0 && replicas.is_complete() => Code::NetworkLimit,
-                    ReplicaCount {
-                        full: 1..,
-                        failing: 0,
-                        unreachable: 0,
-                        ..
-                    } => Code::NoSpace,
-                    _ => Code::TooFewReplicas,
+            NodeError::QuorumNotMet {
+                shortfall,
+                ref replicas,
+            } => {
+                let reason = shortfall.cause.map(|cause| cause.reason);
+                let code = match reason {
+                    None => Code::NetworkLimit,
+                    Some(Reason::Full) => Code::NoSpace,
+                    Some(_) => Code::QuorumNotMet,
                 };
-                let made = Some(Box::new(Replicas {
+                let mut hint = reason.map_or("add nodes", remedy).to_owned();
+                // The read of a file takes no quorum, as any replica is enough.
+                let reads_file = shortfall.is_read
+                    && shortfall
+                        .cause
+                        .is_some_and(|cause| cause.kind == kad_core::Kind::Immutable);
+                if shortfall.received > 0 && !reads_file {
+                    hint = format!(
+                        "{hint}; or accept fewer nodes with --quorum {}",
+                        shortfall.received
+                    );
+                }
+
+                let made = |&count: &ReplicaCount| Replicas {
                     warning: None,
-                    ..replicas.into()
-                }));
+                    ..count.into()
+                };
                 Self {
-                    replicas: made,
-                    ..problem(code).with_hint(remedy(&replicas))
+                    replicas: replicas.as_deref().map(made).map(Box::new),
+                    ..problem(code).with_hint(hint)
                 }
             }
             NodeError::StoreFull => problem(Code::NoSpace).with_hint(LOCAL_SPACE_REMEDY),
@@ -243,7 +256,7 @@ impl From<PutFileError> for Problem {
                 Self::new(Code::NetworkLimit, detail).with_hint(TTL_REMEDY)
             }
             PutFileError::MaxValueTooSmall { .. } => Self::new(Code::NetworkLimit, detail),
-            PutFileError::Lost { .. } => Self::new(Code::TooFewReplicas, detail),
+            PutFileError::Lost { .. } => Self::new(Code::QuorumNotMet, detail),
             PutFileError::TooLarge => Self::new(Code::TooLarge, detail),
             _ => Self::new(Code::Internal, detail),
         }
@@ -260,11 +273,7 @@ impl From<GetFileError> for Problem {
         let detail = ErrorChain(&error).to_string();
         match error {
             Error::NotFound { .. } => Self::new(Code::NotFound, detail),
-            Error::Lookup {
-                source: source @ NodeError::Query(QueryError::NoContacts),
-                key,
-                ..
-            } => Self::caused_by(
+            Error::Lookup { source, key, .. } if source.is_cut_off() => Self::caused_by(
                 source,
                 format!("this node does not have {key}, and has no peers to ask"),
             ),
@@ -392,56 +401,58 @@ impl From<ReplicaCount> for Replicas {
             unreachable,
             ..
         } = count;
-        let missing = (!count.is_complete()).then_some(MissingReplicas {
+        let missing = count.is_degraded().then_some(MissingReplicas {
             full,
             key_full,
             failing,
             refusing,
             unreachable,
         });
+        let hint = count
+            .cause
+            .map_or("add nodes", |cause| remedy(cause.reason));
         let warning = missing
             .is_some()
-            .then(|| format!("stored with only {count}; {}", remedy(&count)));
+            .then(|| format!("stored with only {count}; {hint}"));
         Self {
             replicas,
             replication_factor,
             subnets,
+            pending: count.pending,
             missing,
             warning,
         }
     }
 }
 
-/// What to do about the nodes that took no replica.
-fn remedy(count: &ReplicaCount) -> String {
-    let remedies = match count.subnets {
-        None => [
-            "raise --max-storage on the full nodes, make space on their disks, or add a node",
-            "see 'kad-node status' on the failing nodes",
-            "check the validators, record types, deny lists and clocks of the nodes",
-            "start the unreachable nodes, or run 'kad-node admin forget ID' (among members: 'member \
-             revoke NAME') for one that is gone for good",
-        ],
-        Some(_) => [
-            "try again later, or add nodes with more --max-storage",
-            "try again later",
-            "check this machine's clock",
-            "check this machine's connection",
-        ],
-    };
-    let nodes = [count.full, count.failing, count.refusing, count.unreachable];
-    let fitting = nodes
-        .into_iter()
-        .zip(remedies)
-        .filter(|(nodes, _)| *nodes > 0);
-    let mut fitting: Vec<&str> = fitting.map(|(_, remedy)| remedy).collect();
-    if count.key_full > 0 {
-        fitting
-            .push("spread the entries over several keys, or try again when entries have expired");
-    }
-    if fitting.is_empty() {
-        "add nodes".to_owned()
-    } else {
-        fitting.join("; ")
+/// What to do about nodes that have not voted for this reason.
+const fn remedy(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Full => {
+            "raise --max-storage on the full nodes, make space on their disks, or add a node"
+        }
+        Reason::KeyFull => {
+            "spread the entries over several keys, or try again when entries have expired"
+        }
+        Reason::Failing => "try again, or see 'kad-node status' on the failing nodes",
+        Reason::Unreachable => {
+            "check this machine's connection, and start the unreachable nodes; in a cluster, run \
+             'kad-node admin forget ID' (among members: 'member revoke NAME') for a node that is gone \
+             for good"
+        }
+        Reason::PeersLost => "check this machine's connection, and that its peers are running",
+        Reason::NotJoined => "check that the bootstrap nodes are running",
+        Reason::NotAdmitted => {
+            "ask the operators of the peers about their bans and their rule for peers"
+        }
+        Reason::Clock => "check this machine's clock",
+        Reason::TtlTooLong => "give a shorter --ttl",
+        Reason::Denied | Reason::Invalid => {
+            "check the validators, record types and deny lists of the nodes"
+        }
+        Reason::UnknownKind | Reason::StoresNothing => "add nodes that store this kind of record",
+        Reason::RateLimited => "write the record less often",
+        Reason::NewerVersion => "read the record again",
+        _ => "try again later",
     }
 }

@@ -9,7 +9,7 @@ use tokio::signal::unix::SignalKind;
 use crate::api::types::{Code, Problem};
 use crate::cli::daemon;
 
-/// Exit status: not found, too few replicas, or no answer.
+/// Exit status: not found, quorum not met, or no answer.
 pub(crate) const EXIT_FAILURE: u8 = 1;
 /// Exit status: wrong usage or input.
 pub(crate) const EXIT_USAGE: u8 = 2;
@@ -120,13 +120,9 @@ impl From<Problem> for Failure {
             Code::NetworkLimit if made == 0 => EXIT_USAGE,
             _ => EXIT_FAILURE,
         };
-        let failure = Self {
+        Self {
             status,
             problem: Some(Box::new(problem)),
-        };
-        match made {
-            0 => failure,
-            _ => failure.with_hint(format!("or accept fewer replicas with --quorum {made}")),
         }
     }
 }

@@ -122,7 +122,7 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
 }
 
 pub(crate) fn replicas(replicas: &Replicas) -> String {
-    match (replicas.subnets, &replicas.missing) {
+    let made = match (replicas.subnets, &replicas.missing) {
         (Some(subnets), _) => format!(
             "{}, in {}",
             replicas.replicas,
@@ -130,6 +130,10 @@ pub(crate) fn replicas(replicas: &Replicas) -> String {
         ),
         (None, Some(_)) => format!("{} of {}", replicas.replicas, replicas.replication_factor),
         (None, None) => replicas.replicas.to_string(),
+    };
+    match replicas.pending {
+        0 => made,
+        pending => format!("{made} ({pending} pending)"),
     }
 }
 

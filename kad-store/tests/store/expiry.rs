@@ -82,7 +82,7 @@ impl View<'_> {
             want: Want::Record,
         };
         match self.read(&StoreOp::Get {
-            for_application: false,
+            operation: None,
             query,
         }) {
             StoreReply::Found { found, .. } => match found.first()? {

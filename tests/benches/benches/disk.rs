@@ -130,7 +130,7 @@ fn main() {
             let reply = answer::execute(
                 store,
                 StoreOp::Get {
-                    for_application: false,
+                    operation: None,
                     query,
                 },
                 &rules,

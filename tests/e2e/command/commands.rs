@@ -245,7 +245,7 @@ fn too_few_replicas_give_exit_status_1() {
     ];
     let sentence = run_with_input(&arguments, b"x").failure(1);
     assert!(
-        sentence.contains("too few replicas: 1 replica, but the minimum is 2")
+        sentence.contains("quorum not met: 1 of 2 acknowledgements")
             && sentence.contains("--quorum"),
         "{sentence}"
     );
@@ -442,7 +442,10 @@ fn live_providers_are_found_after_half_of_the_nodes_were_killed() {
     }
     daemons.iter_mut().skip(1).step_by(2).for_each(Daemon::kill);
     let at = format!("--bootstrap={}", daemons[6].address);
-    let found = run(&["providers", &what, &at, "--json"]).json();
+    // Half of the nodes are no quorum, so the command may warn.
+    let read = run(&["providers", &what, &at, "--json"]);
+    assert!(read.status.success(), "{read:?}");
+    let found = read.last_json();
     let found = found["providers"].as_array().unwrap();
     for daemon in daemons.iter().step_by(2) {
         assert!(found.iter().any(|one| one["id"] == daemon.id), "{found:?}");

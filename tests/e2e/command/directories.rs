@@ -426,8 +426,7 @@ fn the_gateway_allows_other_origins_only_for_urls_that_they_cannot_guess() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     Daemon::first_member(root, "member").stop(Signal::SIGTERM);
-    // A node without peers cannot know whether another node has the name.
-    for (directory, unknown_owner) in [("member", "404"), ("alone", "503")] {
+    for directory in ["member", "alone"] {
         let daemon = Daemon::start_in(&root.join(directory), &["--gateway=127.0.0.1:0"]);
         let key = text(&daemon.put(b"private", &["--name=docs"])["key"]);
         let gateway = text(&daemon.started["gateway"]);
@@ -440,11 +439,7 @@ fn the_gateway_allows_other_origins_only_for_urls_that_they_cannot_guess() {
                 if directory == "member" { "200" } else { "404" },
                 false,
             ),
-            (
-                format!("/names/docs@{}", "0".repeat(64)),
-                unknown_owner,
-                false,
-            ),
+            (format!("/names/docs@{}", "0".repeat(64)), "404", false),
         ] {
             let response = http(&gateway, &format!("GET {url}"), "Host: localhost");
             assert_eq!(&response[9..12], status, "{directory} {url}");

@@ -156,6 +156,50 @@ fn a_flag_without_an_effect_is_refused() {
     run(&["put", "city", "Paris", "--no-mdns", &bootstrap]).text();
 }
 
+#[test]
+fn one_of_two_daemons_works_after_ctrl_c_of_the_other_and_needs_a_quorum_of_1_after_kill_9() {
+    for (gone, signal) in [
+        (0, Signal::SIGINT),
+        (1, Signal::SIGINT),
+        (1, Signal::SIGKILL),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        let first = Daemon::with_data(&root.path().join("one"), None);
+        let second = Daemon::with_data(&root.path().join("two"), Some(&first));
+        second.run(&["status", "--wait"]).text();
+        second.run(&["put", "city", "Paris"]).text();
+        first.run(&["status", "--wait"]).text();
+
+        let mut daemons = vec![first, second];
+        let stopped = daemons.remove(gone);
+        let left = &daemons[0];
+        if signal == Signal::SIGINT {
+            stopped.stop(signal);
+            left.run(&["put", "city", "Rome"]).text();
+            assert_eq!(left.run(&["get", "city"]).text().trim(), "Rome");
+            continue;
+        }
+
+        stopped.signal(signal);
+        for command in [&["put", "city", "Rome"][..], &["get", "absent"]] {
+            let error = left.run(command).failure(1);
+            assert!(
+                error.contains("quorum not met") && error.contains("--quorum 1"),
+                "{error}"
+            );
+        }
+        assert!(
+            left.run(&["put", "city", "Rome", "--quorum=1"])
+                .status
+                .success()
+        );
+        assert_eq!(
+            left.run(&["get", "city", "--quorum=1"]).text().trim(),
+            "Rome"
+        );
+    }
+}
+
 /// Replaces each of five daemons by a new id, without a `leave`, and writes after each replacement.
 fn replace_each_daemon(times: usize) {
     let root = tempfile::tempdir().unwrap();
@@ -168,9 +212,9 @@ fn replace_each_daemon(times: usize) {
     }
     let end = 5 + 5 * times;
     for number in 5..end {
-        daemons[number % 4]
-            .run(&["put", &number.to_string(), "value"])
-            .text();
+        // The put warns of a killed daemon that is still in the routing table.
+        let put = daemons[number % 4].run(&["put", &number.to_string(), "value"]);
+        assert!(put.status.success(), "{put:?}");
         let signal = [Signal::SIGKILL, Signal::SIGTERM][number % 2];
         let oldest = daemons.remove(0);
         oldest.signal(signal);

@@ -108,7 +108,7 @@ fn denied_records_are_removed_refused_and_not_served() {
     assert!(
         refused
             .failure(1)
-            .contains("no node took a replica (1 node refuses it)")
+            .contains("the validator or the deny list of 1 node refuses it")
     );
     assert!(
         write(b"hello again", &bootstrap)

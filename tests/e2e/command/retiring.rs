@@ -225,7 +225,7 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
 
     let error = machines.put(0, 1000).failure(1);
     assert!(
-        error.contains("2 of 4 replicas (2 nodes are unreachable)")
+        error.contains("2 of 3 acknowledgements (2 nodes are unreachable)")
             && error.contains("kad-node admin forget ID"),
         "{error}"
     );

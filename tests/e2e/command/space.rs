@@ -124,7 +124,8 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
         .run(&["file", "put", path(&file)])
         .failure(1);
     assert!(
-        error.contains("1 of 3 replicas (2 nodes are full)") && error.contains("--quorum 1"),
+        error.contains("1 of 2 acknowledgements (2 nodes are full)")
+            && error.contains("--quorum 1"),
         "{error}"
     );
     let accepted = machines.all[0].run(&["file", "put", "--json", "--quorum=1", path(&file)]);
@@ -132,8 +133,13 @@ fn a_put_warns_of_a_full_node_and_fails_if_most_are_full_but_removals_work() {
 
     machines.all[1].stop(Signal::SIGTERM);
     machines.all[2].stop(Signal::SIGTERM);
-    let deleted =
-        machines.all[0].run(&[&["record", "rm", "name", "--wait-for-all"], &record[..]].concat());
+    let deleted = machines.all[0].run(
+        &[
+            &["record", "rm", "name", "--quorum=1", "--wait-for-all"],
+            &record[..],
+        ]
+        .concat(),
+    );
     assert_eq!(deleted.json_with_warning()["missing"]["unreachable"], 2);
 }
 

@@ -32,7 +32,7 @@ fn key_value_shells_on_different_nodes_share_their_pairs() {
         assert_eq!(shell(0, "GET city").await, "not found");
         assert_eq!(
             shell(1, "PUT city New York").await,
-            "stored with 3 replicas"
+            "stored with 2 of 3 replicas (1 pending)"
         );
         assert_eq!(
             shell(2, "GET city").await,
@@ -173,7 +173,7 @@ fn cells_outlast_their_nodes(size: usize, plain: &Builder) {
         network.sleep(HOUR).await;
         let empty = idle_traffic(&network, &nodes).await;
 
-        assert_eq!(cells::publish(&nodes[1], 7).await.unwrap(), 0);
+        assert_eq!(cells::publish(&nodes[1], 7).await.unwrap(), 10_000);
         assert_eq!(cells::sample(&nodes[2], 7).await.unwrap(), 10_000);
         let before = idle_traffic(&network, &nodes).await;
 

@@ -149,6 +149,10 @@ fn each_failure_of_a_call_has_its_own_error() {
                 "{name}: {called:?}"
             );
             let mut query = nodes[0].query(Key::default(), &protocol(name), "");
+            assert!(matches!(
+                query.next().await,
+                Some(Err(CallError::HandlerFailed))
+            ));
             assert!(query.next().await.is_none());
             assert_eq!(query.failed_handlers(), 2);
         }

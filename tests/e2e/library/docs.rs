@@ -12,7 +12,7 @@ use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicLimits};
 use kad_node::crawl::CrawlOptions;
 use kad_node::files::{GetFileOptions, PutFileOptions};
-use kad_node::unstable::WriteOptions;
+use kad_node::unstable::PutOptions;
 use kad_node::{Apps, Node};
 use kad_store::{Limits, RedbConfig};
 
@@ -45,7 +45,7 @@ fn every_default_matches_its_documented_value() {
         settings.remove(&format!("Builder.{internal}"));
     }
     flatten(&mut settings, &Apps::new(), &[]);
-    flatten(&mut settings, &WriteOptions::default(), &[]);
+    flatten(&mut settings, &PutOptions::default(), &[]);
     flatten(&mut settings, &PutFileOptions::default(), &["put"]);
     flatten(&mut settings, &GetFileOptions::default(), &[]);
     flatten(&mut settings, &CrawlOptions::default(), &[]);

@@ -294,13 +294,15 @@ fn a_failed_first_write_leaves_nothing_to_republish_and_a_failed_update_ends_no_
                 .unwrap_err();
             assert!(matches!(error, NodeError::Unconfirmed(_)), "{error:?}");
             assert!(
-                matches!(error.reason(), NodeError::TooFewReplicas { .. }),
+                matches!(error.reason(), NodeError::QuorumNotMet { .. }),
                 "{error:?}"
             );
         }
         network.disconnect(&client);
         client.put("unsent", "brief").ttl(MINUTE).await.unwrap_err();
-        let error = client.delete("deleted").await.unwrap_err();
+        let error = client.delete("unsent").await.unwrap_err();
+        assert!(matches!(error, NodeError::QuorumNotMet { .. }), "{error:?}");
+        let error = client.delete("deleted").quorum(1).await.unwrap_err();
         assert!(matches!(error, NodeError::Unconfirmed(_)), "{error:?}");
         network.reconnect(&client);
 
@@ -419,6 +421,10 @@ fn absent_nodes_count_against_a_write_only_in_a_cluster() {
             for node in &nodes[2..] {
                 network.crash(node).await;
             }
+            // The nodes count in any network until they have left the routing table.
+            nodes[0].put("key", "two nodes").await.unwrap_err();
+            network.sleep(MINUTE).await;
+
             let put = nodes[0].put("key", "two nodes").await;
             assert_eq!(put.is_ok(), succeeds, "{kind:?}: {put:?}");
             if succeeds {

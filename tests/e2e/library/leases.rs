@@ -47,7 +47,7 @@ fn a_put_fails_if_its_lease_exceeds_the_limit_even_though_others_stored_it() {
         let withdrawn = node.providers().withdraw(first.key).owner(&owner).await;
         full(withdrawn.map(|stored| stored.key));
         // The other nodes still store it, and a put without a local replica succeeds.
-        let second = node.immutable().put("second").await.unwrap();
+        let second = node.immutable().put("second").quorum(1).await.unwrap();
         assert_eq!(second.holders.len(), 1);
         assert_eq!(
             other

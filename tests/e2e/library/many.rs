@@ -111,7 +111,7 @@ fn many_announcements_are_made_and_withdrawn_and_too_few_replicas_are_reported_f
                 assert!(
                     matches!(
                         error,
-                        NodeError::TooFewReplicas { replicas, needed: 4 } if replicas.replicas == 3
+                        NodeError::QuorumNotMet { shortfall, .. } if (shortfall.received, shortfall.needed) == (3, 4)
                     ),
                     "{error}"
                 );

@@ -343,8 +343,11 @@ fn a_list_of_large_values_is_complete_and_a_list_without_its_holders_is_not() {
         assert_eq!((list.len(), list.is_complete), (30, true));
 
         network.partition(&nodes[1..]);
-        let list = reader.records::<Scores>().get("unknown").await.unwrap();
-        assert_eq!((list.len(), list.is_complete), (0, false));
+        let list = reader.records::<Scores>().get("unknown").await;
+        assert!(
+            matches!(list, Err(NodeError::QuorumNotMet { .. })),
+            "{list:?}"
+        );
     });
 }
 

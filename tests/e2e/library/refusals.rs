@@ -41,7 +41,7 @@ fn a_node_does_not_store_read_or_publish_records_that_its_validator_refuses() {
             .unwrap();
         let put = client.immutable().put("bad").await;
         assert!(
-            matches!(put, Err(NodeError::TooFewReplicas { replicas, .. }) if replicas.replicas == 0),
+            matches!(put, Err(NodeError::QuorumNotMet { shortfall, .. }) if shortfall.received == 0),
             "{put:?}"
         );
         client.immutable().put("good").await.unwrap();
@@ -83,7 +83,14 @@ fn a_node_does_not_store_read_or_publish_records_that_its_validator_refuses() {
 
         // It does not read such a record from other holders, but a less strict node does.
         let permissive = network.start(Node::builder()).await.unwrap();
-        let bad = permissive.immutable().put("bad").await.unwrap().key;
+        let bad = permissive
+            .immutable()
+            .put("bad")
+            .quorum(1)
+            .wait_for_all()
+            .await
+            .unwrap()
+            .key;
         assert_eq!(strict.immutable().get(bad).await.unwrap(), None);
         assert_eq!(
             client.immutable().get(bad).await.unwrap().unwrap().bytes,
@@ -112,7 +119,7 @@ fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
         }
         let newer = client.signed().put(b"", "bad").owner(owner).await;
         assert!(
-            matches!(newer.as_ref().map_err(NodeError::reason), Err(NodeError::TooFewReplicas { replicas, .. }) if replicas.replicas == 0),
+            matches!(newer.as_ref().map_err(NodeError::reason), Err(NodeError::QuorumNotMet { shortfall, .. }) if shortfall.received == 0),
             "{newer:?}"
         );
         let read = client
@@ -216,6 +223,8 @@ fn repair_fetches_a_refused_newer_version_only_once() {
                 .signed()
                 .put(b"", value)
                 .owner(owner)
+                .quorum(1)
+                .wait_for_all()
                 .await
                 .unwrap();
         }

@@ -85,9 +85,21 @@ fn one_lying_holder_blocks_no_writes() {
 }
 
 #[test]
-fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain_one_succeeds() {
+fn a_conditional_write_fails_only_if_most_holders_report_a_conflict() {
     testing::run(1, async |network| {
         let nodes = nodes(&network, 9, 3).await;
+        let stored = nodes[2]
+            .signed()
+            .put(b"a", "a value")
+            .owner(&Keypair::from_secret(&[98; 32]))
+            .expected(0)
+            .await
+            .unwrap();
+        assert_eq!(refusals(&stored), 3);
+    });
+
+    testing::run(1, async |network| {
+        let nodes = nodes(&network, 9, 5).await;
         let owner = Keypair::from_secret(&[98; 32]);
         let result = nodes[2]
             .signed()
@@ -96,17 +108,9 @@ fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain_one_s
             .expected(0)
             .await;
         assert!(
-            matches!(&result, Err(NodeError::Unconfirmed(reason)) if matches!(**reason, NodeError::Conflict { current: u64::MAX })),
+            matches!(&result, Err(NodeError::Unconfirmed(reason)) if matches!(**reason, NodeError::Conflict { current: Some(u64::MAX) })),
             "{result:?}"
         );
-        let stored = nodes[2]
-            .signed()
-            .put(b"a", "a value")
-            .owner(&owner)
-            .wait_for_all()
-            .await
-            .unwrap();
-        assert_eq!(refusals(&stored), 3);
     });
 }
 
@@ -156,8 +160,7 @@ fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
                 .owner(&owner)
                 .expected(5)
                 .await;
-            let is_conflict =
-                matches!(early, Err(NodeError::Conflict { current }) if current == version);
+            let is_conflict = matches!(early, Err(NodeError::Conflict { current }) if current.unwrap_or(0) == version);
             assert!(is_conflict, "{early:?}");
             let next = nodes[2]
                 .signed()
@@ -195,7 +198,7 @@ fn a_write_that_expects_an_expired_version_is_a_conflict() {
             .expected(5)
             .await;
         assert!(
-            matches!(late, Err(NodeError::Conflict { current: 0 })),
+            matches!(late, Err(NodeError::Conflict { current: None })),
             "{late:?}"
         );
         // A node that has never seen version 5 takes its clock.
@@ -211,14 +214,20 @@ fn a_node_that_has_not_joined_does_not_claim_that_a_record_is_missing() {
         let node = network.start(with_k(8).bootstrap(absent)).await.unwrap();
         let owner = Keypair::from_secret(&[89; 32]);
         let read = node.signed().get(owner.node_id(), b"a").await;
-        assert!(matches!(read, Err(NodeError::Query(_))), "{read:?}");
+        assert!(
+            matches!(read, Err(NodeError::QuorumNotMet { .. })),
+            "{read:?}"
+        );
         let alone = node
             .signed()
             .put(b"a", "a value")
             .owner(&owner)
             .expected(3)
             .await;
-        assert!(matches!(alone, Err(NodeError::Query(_))), "{alone:?}");
+        assert!(
+            matches!(alone, Err(NodeError::QuorumNotMet { .. })),
+            "{alone:?}"
+        );
     });
 }
 
@@ -297,7 +306,7 @@ fn the_first_node_of_a_network_writes_and_reads_versions_alone() {
             .expected(1)
             .await;
         assert!(
-            matches!(conflict, Err(NodeError::Conflict { current: 3 })),
+            matches!(conflict, Err(NodeError::Conflict { current: Some(3) })),
             "{conflict:?}"
         );
         assert_eq!(

@@ -301,7 +301,7 @@ fn a_record_crosses_a_partition_only_after_it_has_healed() {
         network.partition(&nodes[..3]);
         let stored = nodes[0].immutable().put("value").quorum(1).await.unwrap();
         assert!(is_found(&nodes[2], stored.key).await);
-        assert!(!is_found(&nodes[3], stored.key).await);
+        nodes[3].immutable().get(stored.key).await.unwrap_err();
         network.heal();
         network.sleep(2 * HOUR).await;
         network.partition(&nodes[..3]);

@@ -18,6 +18,7 @@ T = TypeVar("T")
 VERSION = 1
 CLIENT_MODE = 0x01
 PARTIAL = 0x02
+COVERAGE = 0x0E
 PASSED_ON = 0x02
 MUST_UNDERSTAND = 0xF0
 
@@ -508,13 +509,27 @@ class FindValue:
         )
 
 
+class Coverage(IntEnum):
+    """What VALUES proves about the records that it lacks."""
+
+    FULL = 0x00
+    PARTIAL = 0x02
+    JOINING = 0x04
+    UNKNOWN_KIND = 0x06
+    STORES_NOTHING = 0x08
+
+    @classmethod
+    def _missing_(cls, value: object) -> Coverage:
+        return cls.PARTIAL
+
+
 @dataclass(frozen=True)
 class Values:
     KIND: ClassVar[int] = 0x83
     found: list[WireRecord | Digest]
     next: bytes | None = None
     contacts: list[Contact] = field(default_factory=list)
-    is_partial: bool = False
+    coverage: Coverage = Coverage.FULL
 
     def write(self, to: Writer) -> None:
         def element(found: WireRecord | Digest) -> None:
@@ -923,7 +938,7 @@ def encode(message: Request | Answer, client_mode: bool = False, external_addres
     """The frame of a message, with its extensions. A request may name the external address of its sender."""
     to = Writer()
     flags = CLIENT_MODE * client_mode | PARTIAL * getattr(message, "is_partial", False)
-    flags |= PASSED_ON * getattr(message, "is_passed_on", False)
+    flags |= PASSED_ON * getattr(message, "is_passed_on", False) | getattr(message, "coverage", 0)
     to.fixed(bytes([VERSION, message.KIND, flags]))
     message.write(to)
     extensions = getattr(message, "extensions", {})
@@ -961,7 +976,9 @@ def _decode(frame: bytes, kinds: dict[int, type]) -> tuple[Request | Answer, int
     extensions = read_extensions(source)
     if hasattr(message, "with_extensions"):
         message = message.with_extensions(extensions)
-    if isinstance(message, Values | Changes):
+    if isinstance(message, Values):
+        message = replace(message, coverage=Coverage(flags & COVERAGE))
+    if isinstance(message, Changes):
         message = replace(message, is_partial=bool(flags & PARTIAL))
     if isinstance(message, Store):
         message = replace(message, is_passed_on=bool(flags & PASSED_ON))

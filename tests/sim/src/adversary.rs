@@ -1,6 +1,6 @@
 //! Adversaries: nodes that violate the protocol.
 
-use kad_core::protocol::{FindValue, MAX_CLOSER, Request, Response};
+use kad_core::protocol::{Coverage, FindValue, MAX_CLOSER, Request, Response};
 use kad_core::replication::summary::Difference;
 use kad_core::{Contact, Duration, Key, NodeId, UnixTime, Verdict};
 
@@ -102,7 +102,7 @@ impl Adversary for Lying {
                 peer_record: None,
             },
             Request::FindValue(FindValue { key, .. }) => Response::Values {
-                is_partial: false,
+                coverage: Coverage::Full,
                 found: Vec::new(),
                 next: None,
                 closer: lie(*key),

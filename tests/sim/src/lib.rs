@@ -19,7 +19,7 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use kad_core::{Command, Config, Duration, Kind, Read, Record, outcome};
+//! use kad_core::{Command, Config, Duration, Kind, Record, outcome};
 //! use kad_sim::{Growth, Links, Site, World, check};
 //!
 //! /// How many of 20 values are still found after each of 200 nodes has died with this probability?
@@ -34,7 +34,7 @@
 //!         let expiry = now + Duration::from_secs(3600);
 //!         let record = Record::immutable(&[value], expiry, world.rules(), now).expect("it is short");
 //!         keys.push(record.key());
-//!         let _ = world.ask::<outcome::Stored<_>>(node, Command::put(record));
+//!         let _ = world.ask::<outcome::Written<_>>(node, world.put(record, false));
 //!     }
 //!     for node in 0..world.len() {
 //!         if world.rng().chance(death) {
@@ -43,8 +43,7 @@
 //!     }
 //!     let is_found = |key| {
 //!         let node = world.random_server();
-//!         let read = Read::First;
-//!         let (outcome, _) = world.ask(node, Command::FindValue { key, kind: Kind::Immutable, read });
+//!         let (outcome, _) = world.ask(node, Command::get(key, Kind::Immutable));
 //!         matches!(outcome, Ok(outcome::Found { records, .. }) if !records.is_empty())
 //!     };
 //!     keys.into_iter().map(is_found).filter(|&found| found).count()

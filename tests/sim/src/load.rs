@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use kad_core::driver::{MAX_BULK, Outcome};
+use kad_core::operation::{Draft, PutError, PutOptions};
 use kad_core::outcome::{self, QueryStats};
 use kad_core::record::Slot;
-use kad_core::{Command, Duration, Event, Instant, QueryError, QueryId, Record, UnixTime};
+use kad_core::{Command, Duration, Event, Instant, QueryId, Record, UnixTime};
 
 use crate::{Notification, SimAddress, World};
 
@@ -37,22 +38,20 @@ pub(crate) fn random_lookup(world: &mut World) -> (usize, Command<SimAddress>, (
     (node, Command::FindNode { target }, ())
 }
 
-/// Builds a put of a random value from a random node, which succeeds at `enough` replicas. Also
-/// returns its slot.
+/// Builds a put of a random value from a random node. Also returns its slot.
 pub(crate) fn random_put(
     world: &mut World,
     expiry: UnixTime,
-    enough: usize,
+    options: PutOptions,
 ) -> (usize, Command<SimAddress>, Slot) {
     let value = world.rng().key().to_bytes();
     let record =
         Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
     let slot = record.slot();
-    let command = Command::Store {
-        record,
-        expected: None,
-        republish: false,
-        quorum: enough,
+    let command = Command::Put {
+        draft: record.into(),
+        options,
+        writer: world.writer(),
     };
     (world.random_server(), command, slot)
 }
@@ -79,14 +78,7 @@ pub(crate) fn publish(
             let record = Record::immutable(&value, expiry, world.rules(), world.now().unix)
                 .expect("a small value");
             slots.push(record.slot());
-            let expected = None;
-            let enough = usize::MAX;
-            let command = Command::Store {
-                record,
-                expected,
-                republish,
-                quorum: enough,
-            };
+            let command = world.put(record, republish);
             (by(world), command, ())
         },
         |_, _| {
@@ -104,29 +96,17 @@ pub fn store_in_bulk(
     node: usize,
     records: &[Record],
     republish: bool,
-) -> Vec<Result<outcome::Stored<SimAddress>, QueryError>> {
+) -> Vec<Result<outcome::Written<SimAddress>, PutError>> {
     let mut outcomes = Vec::new();
     for batch in records.chunks(MAX_BULK) {
-        let records = batch.to_vec();
-        let placements = match world.ask(node, Command::StoreMany { records, republish }).0 {
-            Ok(outcome::StoredMany { placements }) => placements,
-            Err(error) => {
-                outcomes.extend(batch.iter().map(|_| Err(error)));
-                continue;
-            }
+        let command = Command::PutMany {
+            drafts: batch.iter().cloned().map(Draft::Record).collect(),
+            options: PutOptions::default().republish(republish),
+            writer: world.writer(),
         };
-        for (record, placement) in batch.iter().zip(placements) {
-            let singly = Command::Store {
-                record: record.clone(),
-                expected: None,
-                republish,
-                quorum: usize::MAX,
-            };
-            outcomes.push(if placement.needs_lookup {
-                world.ask(node, singly).0
-            } else {
-                Ok(placement.stored)
-            });
+        match world.ask(node, command).0 {
+            Ok(outcome::WrittenMany { results, .. }) => outcomes.extend(results),
+            Err(error) => outcomes.extend(batch.iter().map(|_| Err(error.into()))),
         }
     }
     outcomes

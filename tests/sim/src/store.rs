@@ -46,7 +46,7 @@ impl TestStore {
 mod tests {
     use std::sync::Arc;
 
-    use kad_core::{Command, Config, Duration, Record};
+    use kad_core::{Config, Duration, Record};
 
     use crate::{Growth, Links, Site, World};
 
@@ -66,13 +66,8 @@ mod tests {
         let expiry = now + Duration::from_secs(ttl);
         let record = Record::immutable(b"kept", expiry, world.rules(), now).expect("a small value");
         let slot = record.slot();
-        let command = Command::Store {
-            record,
-            expected: None,
-            republish: true,
-            quorum: usize::MAX,
-        };
-        let _ = world.ask::<kad_core::outcome::Stored<_>>(0, command);
+        let command = world.put(record, true);
+        let _ = world.ask::<kad_core::outcome::Written<_>>(0, command);
         world.run_for(Duration::from_secs(leased_for));
         world.kill(0);
         world.run_for(Duration::from_secs(after));

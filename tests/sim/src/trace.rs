@@ -165,14 +165,17 @@ impl Trace {
                     }),
                 ..
             }) => self.fold((records.len() << 16 | holders.len()) as u64),
-            Event::Stored(Finished {
-                result:
-                    Ok(outcome::Stored {
-                        holders, refused, ..
-                    }),
+            Event::Written(Finished {
+                result: Ok(written),
+                ..
+            }) => self.fold(written.holders.len() as u64),
+            Event::WrittenMany(Finished {
+                result: Ok(outcome::WrittenMany { results, .. }),
                 ..
             }) => {
-                self.fold((refused.len() << 16 | holders.len()) as u64);
+                for written in results.iter().flatten() {
+                    self.fold(written.holders.len() as u64);
+                }
             }
             Event::StoredMany(Finished {
                 result: Ok(outcome::StoredMany { placements }),

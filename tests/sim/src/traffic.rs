@@ -331,6 +331,8 @@ mod tests {
     };
     use kad_net::wire::{Codec, Scope};
 
+    use kad_core::protocol::Coverage;
+
     use super::*;
     use crate::{SimRng, Site};
 
@@ -397,7 +399,7 @@ mod tests {
                 closer,
                 ..
             } => Response::Values {
-                is_partial: false,
+                coverage: Coverage::Full,
                 found,
                 next,
                 closer: all(closer),
@@ -506,13 +508,13 @@ mod tests {
                 peer_record: Some(peer_record()),
             },
             Response::Values {
-                is_partial: false,
+                coverage: Coverage::Full,
                 found: vec![digest],
                 next: None,
                 closer: contacts(3),
             },
             Response::Values {
-                is_partial: false,
+                coverage: Coverage::Full,
                 found: vec![Found::Record(value(1000))],
                 next: Some(Subkey::NONE),
                 closer: Vec::new(),

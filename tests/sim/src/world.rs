@@ -22,12 +22,12 @@ mod nodes;
 use std::sync::Arc;
 
 use kad_core::driver::Outcome;
+use kad_core::operation::{PutOptions, Writer};
 use kad_core::outcome::QueryStats;
 use kad_core::protocol::{Failure, Request, Response};
 use kad_core::{
     Command, Config, Contact, Duration, Event, Input, Instant, Kademlia, NetworkId, NodeId, Now,
-    Outbox, Parameters, QueryError, QueryId, RequestId, Rules, StoreId, StoreOp, StoreReply,
-    UnixTime,
+    Outbox, Parameters, QueryId, Record, RequestId, Rules, StoreId, StoreOp, StoreReply, UnixTime,
 };
 
 use self::access::{Access, InTransit};
@@ -236,7 +236,7 @@ impl World {
         &mut self,
         node: usize,
         command: Command<SimAddress>,
-    ) -> (Result<T, QueryError>, QueryStats) {
+    ) -> (Result<T, T::Error>, QueryStats) {
         let asked = self.command(node, command);
         loop {
             match self.next(Instant::MAX) {
@@ -251,6 +251,23 @@ impl World {
                 None => unreachable!("a node that is up always has a timer"),
             }
         }
+    }
+
+    /// The command that puts a record, and waits for all its holders.
+    #[must_use]
+    pub fn put(&self, record: Record, republish: bool) -> Command<SimAddress> {
+        Command::Put {
+            draft: record.into(),
+            options: PutOptions::default()
+                .republish(republish)
+                .wait_for_all(true),
+            writer: self.writer(),
+        }
+    }
+
+    /// Simulated nodes have no keys, so they republish only immutable values.
+    pub(crate) fn writer(&self) -> Writer {
+        Writer::new(self.rules().clone(), [])
     }
 
     /// Turns repair off, also that of a node which joins: every comparison finds that both nodes

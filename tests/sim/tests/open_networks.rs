@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use kad_core::protocol::{MAX_CLOSER, Rejection, Request, Response};
+use kad_core::quorum::ReplicaCount;
 use kad_core::record::{Content, ReplicaClass};
 use kad_core::replication::sort_holders;
 use kad_core::{
-    Command, Config, Contact, Distance, Duration, Key, NetworkKind, NodeId, Record, Verdict,
+    Command, Config, Contact, Distance, Duration, Key, Kind, NetworkKind, NodeId, Record, Verdict,
     outcome,
 };
 use kad_sim::adversary::{Act, Adversary, Lying, View};
@@ -194,7 +195,7 @@ fn honest_holders(world: &World, record: &Record) -> usize {
 }
 
 fn is_readable(world: &mut World, reader: usize, record: &Record) -> bool {
-    let (found, _) = world.ask(reader, Command::get(record.key()));
+    let (found, _) = world.ask(reader, Command::get(record.key(), Kind::Immutable));
     matches!(found, Ok(outcome::Found { records, .. }) if !records.is_empty())
 }
 
@@ -233,21 +234,24 @@ impl Attack {
 
     /// Checks that a write has succeeded, and has counted no more than one replica that does not
     /// exist.
-    fn assert_stored(self, world: &World, chunk: &Record, stored: &outcome::Stored<SimAddress>) {
+    fn assert_stored(
+        self,
+        world: &World,
+        chunk: &Record,
+        holders: &[Contact<SimAddress>],
+        count: ReplicaCount,
+    ) {
         let has_decoy =
             |holder: &Contact<SimAddress>| holder.address == holder.address.with_decoy();
         assert!(
-            !stored.holders.iter().any(has_decoy),
-            "{self:?}: {stored:?}"
+            !holders.iter().any(has_decoy),
+            "{self:?}: {count} at {holders:?}"
         );
         let false_replicas = usize::from(self.writes == Writes::Acknowledged);
+        assert!(count.counted() >= 5, "{self:?}: {count} at {holders:?}");
         assert!(
-            stored.counted >= 5 && stored.is_success(),
-            "{self:?}: {stored:?}"
-        );
-        assert!(
-            stored.counted <= honest_holders(world, chunk) + false_replicas,
-            "{self:?}: {stored:?}"
+            count.counted() <= honest_holders(world, chunk) + false_replicas,
+            "{self:?}: {count} at {holders:?}"
         );
     }
 
@@ -260,10 +264,11 @@ impl Attack {
         for (way, writer) in writers.into_iter().enumerate() {
             let chunks: Vec<Record> = file.iter().skip(way).step_by(2).cloned().collect();
             let (single, bulk) = chunks.split_first().unwrap();
-            let mut outcomes = vec![world.ask(writer, Command::put(single.clone())).0];
+            let mut outcomes = vec![world.ask(writer, world.put(single.clone(), false)).0];
             outcomes.extend(store_in_bulk(&mut world, writer, bulk, false));
             for (chunk, stored) in chunks.iter().zip(outcomes) {
-                self.assert_stored(&world, chunk, &stored.unwrap());
+                let stored = stored.unwrap();
+                self.assert_stored(&world, chunk, &stored.holders, stored.replicas);
             }
         }
         self.assert_safe(&mut world, &file, "after the put");
@@ -279,7 +284,12 @@ impl Attack {
                 !placement.needs_lookup,
                 "{self:?}: a chunk was not republished"
             );
-            self.assert_stored(&world, chunk, &placement.stored);
+            self.assert_stored(
+                &world,
+                chunk,
+                &placement.stored.holders,
+                placement.stored.count,
+            );
         }
         let leased = records(&mut world, STRIPE, ReplicaClass::Chunk);
         store_in_bulk(&mut world, writers[0], &leased, true);

@@ -6,8 +6,9 @@ use alloc::vec::Vec;
 
 use super::*;
 use crate::driver::output::Outcome;
-use crate::protocol::message::{Found, Request, Response};
+use crate::protocol::message::{Coverage, Found, Request, Response};
 use crate::query::outcome::{self, QueryStats};
+use crate::quorum::Wait;
 use crate::{
     Command, Config, Duration, Event, Input, Instant, Key, Keypair, Kind, NetworkId, NodeId, Now,
     Outbox, Output, Parameters, QueryError, QueryId, Read, Record, Rules, SignedVersion,
@@ -81,7 +82,7 @@ impl Harness {
     }
 
     /// Runs a command to its end.
-    fn run<T: Outcome<u32>>(
+    fn run<T: Outcome<u32, Error = QueryError>>(
         &mut self,
         command: Command<u32>,
     ) -> (Result<T, QueryError>, QueryStats) {
@@ -156,7 +157,7 @@ impl Harness {
                         Request::FindValue(ask) => (
                             ROUND_TRIP + disk,
                             Response::Values {
-                                is_partial: false,
+                                coverage: Coverage::Full,
                                 found: [Found::Record(record(b"one"))]
                                     .into_iter()
                                     .filter(|_| ask.key == record(b"one").key() && !disk.is_zero())
@@ -193,17 +194,17 @@ impl Harness {
 
     /// Stores a value at all of the closest nodes. Returns the holders and the time taken.
     fn put(&mut self, value: &[u8]) -> (Vec<NodeId>, Duration) {
-        self.store(record(value), usize::MAX)
+        self.store(record(value), Wait::All)
     }
 
     /// Stores a record until `quorum` of the closest nodes hold it. Returns the holders and the
     /// time taken.
-    fn store(&mut self, record: Record, quorum: usize) -> (Vec<NodeId>, Duration) {
+    fn store(&mut self, record: Record, wait: Wait) -> (Vec<NodeId>, Duration) {
         let (outcome, stats) = self.run(Command::Store {
             record,
             expected: None,
             republish: false,
-            quorum,
+            wait,
         });
         let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
@@ -287,7 +288,7 @@ fn early_end(record: Record) -> Duration {
     let mut harness = Harness::new();
     let ids = closest(record.key());
     harness.dead.extend(&ids[4..7]);
-    let (holders, elapsed) = harness.store(record, 3 * K / 4);
+    let (holders, elapsed) = harness.store(record, Wait::Quorum);
     let acknowledged = holders
         .iter()
         .filter(|id| ids[..K + 3].contains(id))
@@ -428,7 +429,7 @@ fn a_stalled_uplink_does_not_count_against_peers() {
         record: record(b"one"),
         expected: None,
         republish: false,
-        quorum: usize::MAX,
+        wait: Wait::All,
     });
     assert!(outcome.is_err(), "{outcome:?}");
     assert!(stats.elapsed < Duration::from_secs(400), "{stats:?}");
@@ -455,7 +456,12 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
     harness.disks.insert(holder, Duration::from_millis(1_500));
     let kind = Kind::Immutable;
     let read = Read::First;
-    let (outcome, stats) = harness.run(Command::FindValue { key, kind, read });
+    let (outcome, stats) = harness.run(Command::Get {
+        key,
+        kind,
+        read,
+        quorum: None,
+    });
     assert!(
         matches!(&outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),
         "{outcome:?} {stats:?}"
@@ -495,7 +501,7 @@ fn a_store_waits_for_a_shared_uplink_only_while_its_queue_advances() {
             record: record(b"one"),
             expected: None,
             republish: false,
-            quorum: usize::MAX,
+            wait: Wait::All,
         });
         assert_eq!(stored.is_ok(), advances);
         assert_eq!(
@@ -514,10 +520,11 @@ fn with_holders() -> Harness {
 }
 
 fn get(harness: &mut Harness) -> QueryStats {
-    let (found, stats) = harness.run::<outcome::Found<_>>(Command::FindValue {
+    let (found, stats) = harness.run::<outcome::Found<_>>(Command::Get {
         key: record(b"one").key(),
         kind: Kind::Immutable,
         read: Read::First,
+        quorum: None,
     });
     assert_eq!(found.unwrap().records, [record(b"one")]);
     stats
@@ -554,6 +561,6 @@ fn a_holder_writes_its_own_replica_while_its_peers_write() {
         (0..u16::MAX).map(|n| Record::immutable(&n.to_be_bytes(), EXPIRY, &rules(), START));
     let mut records = records.map(Result::unwrap);
     let near = records.find(|record| record.key().to_limbs()[0] >> 58 == 0);
-    let (_, elapsed) = harness.store(near.unwrap(), usize::MAX);
+    let (_, elapsed) = harness.store(near.unwrap(), Wait::All);
     assert!((disk..2 * disk).contains(&elapsed), "{elapsed:?}");
 }

@@ -149,7 +149,7 @@ impl<A> Response<A, RawRecord> {
             Self::Values {
                 found,
                 next,
-                is_partial,
+                coverage,
                 closer,
             } => {
                 check("records", found.len(), MAX_RECORDS)?;
@@ -164,7 +164,7 @@ impl<A> Response<A, RawRecord> {
                 Response::Values {
                     found: found.collect(),
                     next,
-                    is_partial,
+                    coverage,
                     closer,
                 }
             }

@@ -6,6 +6,49 @@ use super::*;
 use crate::lookup::LookupConfig;
 use crate::{Announcement, Key, Keypair, NetworkId, Parameters, Rules, UnixTime};
 
+/// A read of a node that stores nothing, and does not look beyond the k closest nodes.
+pub(crate) fn client_read<A: Address>(
+    request: FindValue,
+    read: Read,
+    defence: SybilDefence,
+) -> FindValueTask<A> {
+    let policy = ReadPolicy {
+        operation: None,
+        holder_id: None,
+        coverage: Coverage::Full,
+        quorum: None,
+        k: 20,
+        kind: NetworkKind::Open,
+    };
+    FindValueTask::new(
+        request,
+        read,
+        defence,
+        policy,
+        Voters::new(policy.kind, policy.k),
+    )
+}
+
+/// Passes the only page of a peer, or of the local store.
+fn answer(task: &mut FindValueTask<u32>, from: Option<Contact<u32>>, found: Vec<Found>) {
+    let next = None;
+    let coverage = Coverage::Full;
+    let Some(peer) = from else {
+        return task.on_store_reply(StoreReply::Found {
+            found,
+            next,
+            coverage,
+        });
+    };
+    let response = Response::Values {
+        found,
+        next,
+        coverage,
+        closer: Vec::new(),
+    };
+    task.on_response(&peer, response).unwrap();
+}
+
 #[test]
 fn a_count_of_replicas_accepts_no_records() {
     let parameters = Parameters::default();
@@ -20,7 +63,7 @@ fn a_count_of_replicas_accepts_no_records() {
         after: None,
         want: Want::Digest,
     };
-    let mut task = FindValueTask::<u32>::new(
+    let mut task = client_read::<u32>(
         request,
         Read::CountReplicas,
         SybilDefence::new(request.key, 20, None),
@@ -35,8 +78,7 @@ fn a_count_of_replicas_accepts_no_records() {
         want: Want::Record,
         ..request
     };
-    let mut task =
-        FindValueTask::<u32>::new(other, Read::First, SybilDefence::new(other.key, 20, None));
+    let mut task = client_read::<u32>(other, Read::First, SybilDefence::new(other.key, 20, None));
     assert_eq!(
         task.on_values(Some(&contact), vec![Found::Record(record)], None),
         Err(InvalidResponse)
@@ -84,7 +126,7 @@ fn read(
         after: Some(after),
         want: Want::Record,
     };
-    let mut task = FindValueTask::<u32>::new(
+    let mut task = client_read::<u32>(
         request,
         Read::Providers(10_000),
         SybilDefence::new(key, 20, None),
@@ -220,7 +262,7 @@ fn endless_pages_from_one_holder_do_not_starve_other_holders() {
         after: None,
         want: Want::Record,
     };
-    let mut task = FindValueTask::<u32>::new(
+    let mut task = client_read::<u32>(
         request,
         Read::Providers(10_000),
         SybilDefence::new(key, 20, None),
@@ -258,18 +300,16 @@ fn a_quorum_counts_only_holders_among_the_closest_nodes() {
     let holder_id = contact(7).id;
     let lookup = Lookup::new(holder_id, key, config, seeds);
     let defence = SybilDefence::new(key, 4, None);
-    let mut task =
-        FindValueTask::<u32>::new(request, Read::Quorum(2), defence).for_application(ReadPolicy {
-            holder_id: Some(holder_id),
-            ..ReadPolicy::default()
-        });
+    let mut task = client_read(request, Read::Quorum, defence);
+    task.policy.holder_id = Some(holder_id);
+    task.policy.quorum = Some(2);
     let hold = |task: &mut FindValueTask<u32>, from: Option<u64>| {
         let digest = Found::Digest {
             version: 1,
             digest: [0; 32],
         };
         let from = from.map(contact);
-        task.on_values(from.as_ref(), vec![digest], None).unwrap();
+        answer(task, from, vec![digest]);
         task.has_enough_holders(&lookup)
     };
     assert!(!hold(&mut task, None), "its own replica");
@@ -281,7 +321,7 @@ fn a_quorum_counts_only_holders_among_the_closest_nodes() {
 
 #[test]
 fn one_holder_cannot_choose_all_providers() {
-    let (key, records) = providers(30);
+    let (key, records) = providers(60);
     let request = FindValue {
         key,
         kind: Kind::Provider,
@@ -292,16 +332,15 @@ fn one_holder_cannot_choose_all_providers() {
     let holder = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);
     let seeds = (1..=10).map(|n| holder(n).into());
     let lookup = Lookup::new(NodeId::default(), key, LookupConfig::new(20, 3), seeds);
-    let mut task = FindValueTask::new(
+    let mut task = client_read::<u32>(
         request,
         Read::Providers(10),
         SybilDefence::new(key, 20, None),
     );
     for (n, own) in (1..).zip(records.chunks(10)) {
         assert!(!task.has_enough_holders(&lookup), "before holder {n}");
-        task.on_values(Some(&holder(n)), honest(own, &request, 10).0, None)
-            .unwrap();
+        answer(&mut task, Some(holder(n)), honest(own, &request, 10).0);
     }
     assert!(task.has_enough_holders(&lookup));
-    assert_eq!(task.versions.records().count(), 30);
+    assert_eq!(task.versions.records().count(), 60);
 }

@@ -11,7 +11,7 @@ use crate::record::{Record, precedence};
 const MAX_PAGED: usize = super::MAX_PAGES * MAX_RECORDS;
 
 /// The most subkeys that a read collects: the first pages of a few more holders fit as well.
-const MAX_SUBKEYS: usize = MAX_PAGED + super::PROVIDER_SOURCES * MAX_RECORDS;
+const MAX_SUBKEYS: usize = MAX_PAGED + 3 * MAX_RECORDS;
 
 /// The most bytes of records that a read collects: 16 MiB.
 const MAX_BYTES: usize = 16 << 20;

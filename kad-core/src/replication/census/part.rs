@@ -5,8 +5,9 @@ use alloc::vec::Vec;
 
 use super::{CensusGoal, CensusPolicy};
 use crate::protocol::message::{Request, StoreEntry};
-use crate::query::outcome::{ReplicaCensus, is_majority};
+use crate::query::outcome::ReplicaCensus;
 use crate::query::task::QueryAction;
+use crate::quorum::majority;
 use crate::record::ReplicaClass;
 use crate::replication::holders;
 use crate::replication::summary::{Difference, Position, Segment, covers, is_same_record};
@@ -143,7 +144,7 @@ impl Tally {
                     || nodes < replicas && !policy.storing_nodes.iter().copied().all(is_answering)
             }
             // Strangers come and go, so some replicas are always on their way.
-            NetworkKind::Open => !is_majority(nodes - missing, nodes),
+            NetworkKind::Open => nodes - missing < majority(nodes),
         };
         Self {
             wanted,

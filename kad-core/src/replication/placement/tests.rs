@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::lookup::{LookupConfig, Step};
+use crate::quorum::Voters;
 use crate::rng::Rng;
 use crate::{NetworkId, Parameters, Record, Rules, UnixTime};
 
@@ -32,7 +33,6 @@ fn placement(seed: u64, nodes: usize, holder_id: bool) -> RegionPlacement<u32> {
         network_size: None,
         bytes_in_flight: usize::MAX,
         offer_threshold: usize::MAX,
-        quorum: K,
     };
     let contacts: Vec<_> = (0..nodes as u32).map(|n| Contact::new(id(), n)).collect();
     let mut placement = RegionPlacement::new(policy);
@@ -127,7 +127,7 @@ proptest! {
         }
         prop_assert!(is_settled(&placement));
         for placed in &placement.records {
-            let mut asked = placed.replicas.outcome(false, (0, 0)).holders;
+            let mut asked = placed.replicas.outcome(false, &Voters::new(NetworkKind::Open, K), None, true).holders;
             let key = placed.payload.key();
             let living = (0..nodes).filter(|&node| abilities[node].0).count();
             prop_assert_eq!(asked.len(), living.min(K));
@@ -177,7 +177,7 @@ proptest! {
             .filter(|(address, _)| !dead[*address as usize])
             .collect();
         for placed in &placement.records {
-            let asked = placed.replicas.outcome(false, (0, 0)).holders;
+            let asked = placed.replicas.outcome(false, &Voters::new(NetworkKind::Open, K), None, true).holders;
             let key = placed.payload.key();
             let mut closest = living.clone();
             closest.sort_by_key(|(_, id)| id.distance(key));
@@ -208,7 +208,6 @@ fn a_region_with_more_nodes_than_the_lookup_found_is_narrowed_to_its_target() {
         network_size: None,
         bytes_in_flight: usize::MAX,
         offer_threshold: usize::MAX,
-        quorum: K,
     };
     let id = |top: u64| NodeId::from_limbs([top << 56, 0, 0, 1]);
     let known = |tops: &[u64], length| {
@@ -259,7 +258,14 @@ fn each_node_has_one_store_in_flight_and_its_late_response_counts() {
     assert!(placement.next().is_none() && !is_settled(&placement));
     placement.on_failure(first.id);
     placement.on_verdicts(first.id, &[Verdict::Stored, Verdict::Full]);
-    let replies = |index: usize| placement.records[index].replicas.outcome(false, (0, 0));
+    let replies = |index: usize| {
+        placement.records[index].replicas.outcome(
+            false,
+            &Voters::new(NetworkKind::Open, K),
+            None,
+            true,
+        )
+    };
     assert_eq!(replies(0).holders, [first]);
     assert_eq!(replies(1).refused, [(first, Verdict::Full)]);
     placement.on_verdicts(second.id, &[Verdict::Stored; MAX_RECORDS]);

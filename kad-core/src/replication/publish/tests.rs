@@ -34,7 +34,6 @@ fn task(records: Vec<Record>, republish: bool) -> Publish<u32> {
         network_size: None,
         bytes_in_flight: usize::MAX,
         offer_threshold: usize::MAX,
-        quorum: K,
     };
     let first = region(&records[0]);
     Publish::for_application(
@@ -88,7 +87,7 @@ fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
         query: crate::QueryId(0),
         stats: crate::outcome::QueryStats::default(),
         contacts: 0,
-        storing_nodes: 0,
+        has_ended: true,
         rtt: Duration::ZERO,
         error: crate::QueryError::Unanswered,
     };

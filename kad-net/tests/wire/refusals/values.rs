@@ -1,6 +1,6 @@
 //! Answers to FIND_VALUE: records that are not what was asked for, or that are not good.
 
-use kad_core::protocol::{FindValue, Found, Request, Response, Want};
+use kad_core::protocol::{Coverage, FindValue, Found, Request, Response, Want};
 use kad_core::{
     Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, RecordError, Rules,
     UnixTime,
@@ -150,7 +150,7 @@ fn a_record_of_another_network_is_refused() {
 /// What a reader finds at `NOW` in a response with these records, which was sent at `then`.
 fn found_in(records: &[Record], then: UnixTime) -> Vec<Found> {
     let response = Response::<Sockets>::Values {
-        is_partial: false,
+        coverage: Coverage::Full,
         found: records.iter().cloned().map(Found::Record).collect(),
         next: None,
         closer: Vec::new(),

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::quorum::Reason;
 use kad_core::record::{Content, ReplicaClass, Slot, immutable_key};
 use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
 use kad_dht::diagnostics::QueryStats;
-use kad_dht::unstable::{Check, Environment, Extended, HolderCounter, WriteOptions, with_options};
+use kad_dht::unstable::{Check, Environment, Extended, HolderCounter, PutOptions, with_options};
 use kad_dht::{Contact, NodeAddress, NodeError, ReplicaCount, Stored, Value};
 use tracing::Instrument as _;
 
@@ -66,7 +67,7 @@ pub(super) trait ChunkStore: Sync {
         &self,
         content: Content,
         value: &Bytes,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> impl Future<Output = Result<StoredChunk, NodeError>> + Send;
 
     /// Extends the TTL of stored values of one class.
@@ -75,14 +76,14 @@ pub(super) trait ChunkStore: Sync {
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> impl Future<Output = Result<Extended, NodeError>> + Send;
 
     /// The bytes of new values of a class that still fit; `None` if that is unknown.
     fn capacity(
         &self,
         replicas: ReplicaClass,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> impl Future<Output = Option<u64>> + Send;
 
     /// Finds an immutable value, and asks one node at a time.
@@ -131,7 +132,7 @@ impl AppNode {
     pub(super) async fn store_chunk(
         &self,
         record: Record,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<StoredChunk, NodeError> {
         let _permit = self.files_state().writes.acquire().await;
         let stored = with_options(self.put_record(record), options).await?;
@@ -148,7 +149,7 @@ impl ChunkStore for AppNode {
         &self,
         content: Content,
         value: &Bytes,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<StoredChunk, NodeError> {
         self.store_chunk(
             self.chunk(content, value, options.ttl_or_default())?,
@@ -162,14 +163,14 @@ impl ChunkStore for AppNode {
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<Extended, NodeError> {
         self.internals()
             .extend_ttl(keys, replicas, expiry, options)
             .await
     }
 
-    async fn capacity(&self, replicas: ReplicaClass, options: WriteOptions) -> Option<u64> {
+    async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
         self.internals().capacity(replicas, options).await
     }
 
@@ -230,7 +231,7 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
     chunks: &C,
     content: Content,
     value: &Bytes,
-    options: WriteOptions,
+    options: PutOptions,
     retry_delay: Duration,
 ) -> Result<StoredChunk, NodeError> {
     retry(
@@ -284,7 +285,11 @@ async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
 /// Whether the same operation may succeed a moment later.
 pub(super) fn is_transient(error: &NodeError) -> bool {
     match error {
-        NodeError::TooFewReplicas { .. } | NodeError::NotLeased | NodeError::RateLimited => true,
+        // A node without contacts has to join first.
+        NodeError::QuorumNotMet { shortfall, .. } => shortfall
+            .cause
+            .is_none_or(|cause| !matches!(cause.reason, Reason::PeersLost | Reason::NotJoined)),
+        NodeError::NotLeased | NodeError::RateLimited => true,
         NodeError::Undecided => true,
         NodeError::Unconfirmed(reason) => is_transient(reason),
         NodeError::Query(query) => !matches!(query, QueryError::NoContacts),

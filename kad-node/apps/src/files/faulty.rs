@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kad_core::outcome::QueryStats;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, QueryError, UnixTime};
-use kad_dht::unstable::{Environment, Extended, WriteOptions};
+use kad_dht::unstable::{Environment, Extended, PutOptions};
 use kad_dht::{NodeError, ReplicaCount};
 use tokio::time::Instant;
 
@@ -134,10 +134,10 @@ fn replica_count(replicas: usize) -> ReplicaCount {
     count
 }
 
-fn too_few_replicas() -> NodeError {
-    NodeError::TooFewReplicas {
-        replicas: replica_count(0),
-        needed: 1,
+fn quorum_not_met() -> NodeError {
+    NodeError::QuorumNotMet {
+        shortfall: replica_count(0).check(None).unwrap_err(),
+        replicas: None,
     }
 }
 
@@ -150,13 +150,13 @@ impl ChunkStore for Map {
         &self,
         content: Content,
         value: &Bytes,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<StoredChunk, NodeError> {
         let _ticket = Ticket::new(self);
         let key = immutable_key(content, value);
         self.wait(key).await;
         if fails(&self.put_failures, key) {
-            return Err(too_few_replicas());
+            return Err(quorum_not_met());
         }
         self.expiries
             .lock()
@@ -186,7 +186,7 @@ impl ChunkStore for Map {
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        _: WriteOptions,
+        _: PutOptions,
     ) -> Result<Extended, NodeError> {
         let now = Instant::now();
         let ttl = Duration::from_secs(expiry.secs_since(UnixTime::system()));
@@ -194,7 +194,7 @@ impl ChunkStore for Map {
             assert_eq!(self.values.lock().unwrap()[&key].0.replicas(), replicas);
             let mut expiries = self.expiries.lock().unwrap();
             if expiries[&key] <= now || fails(&self.extension_failures, key) {
-                return (key, Err(too_few_replicas()));
+                return (key, Err(quorum_not_met()));
             }
             expiries.insert(key, now + ttl);
             (key, Ok(replica_count(1)))
@@ -205,7 +205,7 @@ impl ChunkStore for Map {
         })
     }
 
-    async fn capacity(&self, _: ReplicaClass, _: WriteOptions) -> Option<u64> {
+    async fn capacity(&self, _: ReplicaClass, _: PutOptions) -> Option<u64> {
         self.space
     }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kad_core::Key;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, QueryError};
 use kad_dht::NodeError;
 use kad_dht::unstable::Environment;
 
@@ -335,9 +335,6 @@ impl Shards<'_> {
 
 /// Whether other shards may be readable after the read of one shard has failed with this error.
 fn spares_other_shards(error: &NodeError) -> bool {
-    let is_local = matches!(
-        error,
-        NodeError::Query(QueryError::NoContacts) | NodeError::Store(_) | NodeError::Panicked(_)
-    );
-    is_local || is_transient(error)
+    let is_local = matches!(error, NodeError::Store(_) | NodeError::Panicked(_));
+    is_local || error.is_cut_off() || is_transient(error)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::{Key, UnixTime};
 use kad_dht::NodeError;
-use kad_dht::unstable::{Environment, Extended, WriteOptions};
+use kad_dht::unstable::{Environment, Extended, PutOptions};
 use kad_store::{Meta, Prefetch, Store, StoreError};
 
 use super::chunk_store::{ChunkStore, FoundChunk, StoredChunk};
@@ -162,7 +162,7 @@ impl ChunkStore for Lease<'_> {
         &self,
         content: Content,
         value: &Bytes,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<StoredChunk, NodeError> {
         let record = self.node.chunk(content, value, options.ttl_or_default())?;
         self.add(record.key(), self.node.store_chunk(record, options))
@@ -174,7 +174,7 @@ impl ChunkStore for Lease<'_> {
         keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<Extended, NodeError> {
         let extended = self
             .node
@@ -198,7 +198,7 @@ impl ChunkStore for Lease<'_> {
         Ok(extended)
     }
 
-    async fn capacity(&self, replicas: ReplicaClass, options: WriteOptions) -> Option<u64> {
+    async fn capacity(&self, replicas: ReplicaClass, options: PutOptions) -> Option<u64> {
         let local = self.node.internals().storage().stats().free_bytes;
         Some(
             self.node

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{ErrorChain, QueryError, UnixTime};
 use kad_dht::NodeError;
-use kad_dht::unstable::WriteOptions;
+use kad_dht::unstable::PutOptions;
 
 use super::RepairStats;
 use super::chunk_store::{ChunkStore, put_with_retries};
@@ -101,7 +101,7 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             if matches!(lacks_replicas, Ok(true)) {
                 // Any replica improves on what there is, and a pin matters most when other nodes
                 // are down.
-                let put = WriteOptions::default().ttl(ttl).republish(pin).quorum(1);
+                let put = PutOptions::default().ttl(ttl).republish(pin).quorum(1);
                 put_with_retries(self.chunks, content, value, put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
             } else if pin {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kad_dht::unstable::WriteOptions;
+use kad_dht::unstable::PutOptions;
 
 use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 
@@ -12,7 +12,7 @@ use super::{DEFAULT_PARALLEL, GetFileError, Parity, Secret};
 pub struct PutFileOptions {
     /// How each record is stored: TTL, needed replicas, and with `republish` whether this node
     /// pins the file, that is, holds all of it and republishes it.
-    pub(crate) put: WriteOptions,
+    pub(crate) put: PutOptions,
     /// Most chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default
     /// [`DEFAULT_PARALLEL`]. Each takes up to 256 KiB of memory.
     pub parallel: usize,
@@ -39,7 +39,7 @@ pub struct PutFileOptions {
 impl Default for PutFileOptions {
     fn default() -> Self {
         Self {
-            put: WriteOptions::default(),
+            put: PutOptions::default(),
             parallel: DEFAULT_PARALLEL,
             encrypt: false,
             secret: None,

@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use kad_core::record::{Content, ReplicaClass, immutable_key};
 use kad_core::routing::ID_BYTES;
 use kad_core::{Key, NetworkKind, QueryError, UnixTime};
-use kad_dht::unstable::{Environment, WriteOptions};
+use kad_dht::unstable::{Environment, PutOptions};
 use kad_dht::{NodeError, ReplicaCount};
 use kad_store::MIN_COUNTED_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -386,7 +386,7 @@ impl Job {
         self,
         chunks: &C,
         plan: Plan,
-        options: WriteOptions,
+        options: PutOptions,
         file_ttl: Duration,
     ) -> Result<(Self, StoredChunk), PutFileError> {
         let key = self.key;

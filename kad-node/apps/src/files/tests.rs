@@ -279,7 +279,9 @@ async fn a_put_retries_a_chunk_and_then_fails_with_its_number() {
     let error = store(&map, &bytes).await.unwrap_err();
     assert_eq!(
         ErrorChain(&error).to_string(),
-        format!("chunk 7 (at byte 56, key {key}) could not be stored: no node took a replica")
+        format!(
+            "chunk 7 (at byte 56, key {key}) could not be stored: quorum not met: 0 of 1 acknowledgement"
+        )
     );
     assert_eq!(
         map.put_failures.lock().unwrap()[&key],

@@ -14,7 +14,7 @@ use kad_core::record::ReplicaClass;
 use kad_core::replication::summary::UPLOAD_TTL;
 use kad_core::{Key, UnixTime};
 use kad_dht::ReplicaCount;
-use kad_dht::unstable::WriteOptions;
+use kad_dht::unstable::PutOptions;
 use tokio::time::Instant;
 
 use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
@@ -28,7 +28,7 @@ const INDEXES_PER_BATCH: usize = 2;
 pub(super) struct Upload<'a, C> {
     chunks: &'a C,
     plan: Plan,
-    options: WriteOptions,
+    options: PutOptions,
     started: Instant,
     /// The keys of the stored index nodes. Those of level 1 list the chunks.
     indexes: Vec<(u8, Key)>,
@@ -65,7 +65,7 @@ impl Tally {
 }
 
 impl<'a, C: ChunkStore> Upload<'a, C> {
-    pub(super) fn new(chunks: &'a C, plan: Plan, options: WriteOptions) -> Self {
+    pub(super) fn new(chunks: &'a C, plan: Plan, options: PutOptions) -> Self {
         let started = Instant::now();
         Self {
             chunks,
@@ -84,7 +84,7 @@ impl<'a, C: ChunkStore> Upload<'a, C> {
     }
 
     /// The options for a record of the incomplete file.
-    pub(super) fn provisional_options(&self) -> WriteOptions {
+    pub(super) fn provisional_options(&self) -> PutOptions {
         let put = self.options;
         if self.is_provisional() {
             put.ttl(

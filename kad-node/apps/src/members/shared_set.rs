@@ -26,7 +26,7 @@ pub(crate) use self::entry::Collection;
 use crate::AppNode;
 use kad_dht::NodeError;
 use kad_dht::diagnostics::JoinState;
-use kad_dht::unstable::{WriteOptions, with_options};
+use kad_dht::unstable::{PutOptions, with_options};
 
 /// The longest wait for a member if this node has compared the set before, so that a failed member
 /// delays little.
@@ -68,12 +68,13 @@ impl SharedSet<'_> {
 
     /// Like [`send`](Self::send), but needs no acknowledgement, and counts this node.
     pub(crate) async fn offer(self, entry: Record) -> Result<usize, NodeError> {
-        match self.send(entry, Some(0)).await {
+        match self.send(entry, Some(1)).await {
             Ok(others) => Ok(others + 1),
             Err(
                 NodeError::Query(
                     QueryError::NoContacts | QueryError::Unanswered | QueryError::NotAdmitted,
                 )
+                | NodeError::QuorumNotMet { .. }
                 | NodeError::Store(_)
                 | NodeError::StoreFull,
             ) => Ok(1),
@@ -88,7 +89,7 @@ impl SharedSet<'_> {
         entry: Record,
         quorum: Option<usize>,
     ) -> Result<usize, NodeError> {
-        let options = WriteOptions::default().replication_factor(ReplicaClass::Chunk);
+        let options = PutOptions::default().replication_factor(ReplicaClass::Chunk);
         let put = with_options(self.node.put_record(entry), options);
         let stored = put.quorum(quorum).wait_for_all().await?;
         Ok(stored.holders.len())

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use kad_core::limits::{WRITER_BURST, WriteLimits};
 use kad_core::routing::table::SubnetLimits;
 use kad_core::{Config, Contact, Kademlia, Keypair, Rules};
 use kad_net::Transport;
@@ -12,7 +11,6 @@ use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, mpsc, watch};
-use tokio::time::Instant;
 
 use super::Builder;
 use super::connectivity::Connectivity;
@@ -33,9 +31,7 @@ use crate::engine::postponed::repair_postponed;
 use crate::engine::rpc::Rpc;
 use crate::engine::watchers::{ChangeFeed, Watchers};
 use crate::environment::Clock;
-use crate::node::{
-    Applications, Inner, LeasingWrites, PeerConnector, RecordLocks, RunState, Subscriptions,
-};
+use crate::node::{Applications, Inner, PeerConnector, RunState, Subscriptions};
 use crate::transport::DynTransport;
 use crate::{Mode, Node, SpawnError};
 
@@ -204,6 +200,7 @@ impl Builder {
             table_state: table_state_sender,
             recent_contacts: recent_contacts.clone(),
             signers: signers.clone(),
+            join: join.clone(),
         }));
         tasks.spawn_finite(
             "postponed records",
@@ -260,7 +257,7 @@ impl Builder {
         let inner = Inner {
             engine,
             local: transport.local(),
-            keypair,
+            keypair: Arc::new(keypair),
             network,
             rules,
             config: Config::clone(&config),
@@ -275,15 +272,9 @@ impl Builder {
             saved: Arc::downgrade(&saved),
             policy,
             signers,
-            record_locks: RecordLocks::default(),
-            leasing_writes: LeasingWrites::default(),
-            write_limits: Mutex::new(WriteLimits::new(
-                WRITER_BURST,
-                config.tuning.rewrite_interval,
-            )),
-            started: Instant::now(),
+
             subscriptions,
-            version_cache: Mutex::default(),
+
             addresses,
             external_address: self.external_address,
             network_kind: config.network_kind,

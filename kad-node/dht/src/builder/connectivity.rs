@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kad_core::{Config, Keypair, Rules};
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Builder;
@@ -92,7 +93,9 @@ impl Connectivity<'_> {
             uses_mdns: local_network.mdns_addresses().is_some(),
             reachability: self.reachability.cloned(),
             recent_contacts,
+            needs_peers: self.engine.needs_peers.clone(),
             state,
+            bootstrap_ids: self.builder.closed_network.is_none().then(Mutex::default),
             bootstrap_failed,
         };
         let joining = joiner.run(self.reachability_check(), local_network.changes());
@@ -202,7 +205,7 @@ impl Connectivity<'_> {
             reachability: self.reachability?.clone(),
             join: self.join.clone(),
             engine: self.engine.downgrade(),
-            quorum: self.config.write_quorum(),
+
             min_interval: MIN_WRITE_INTERVAL,
         };
         Some(publisher.start(self.tasks))

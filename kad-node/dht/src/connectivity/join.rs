@@ -6,16 +6,18 @@ mod reachability_check;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::driver::MAX_SEEDS;
-use kad_core::{Command, Contact, QueryError, outcome};
+use kad_core::{Command, Contact, Input, NodeId, QueryError, outcome};
 use kad_net::Transport;
 use kad_net::quic::NodeAddress;
-use tokio::sync::watch;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::partition::{PARTITION_CHECK_INTERVAL, check_for_partition};
@@ -23,11 +25,12 @@ use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
 pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};
 use super::backoff::Backoff;
 use super::mode::Reachability;
+use crate::engine::driver::DriverCommand;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::join_state::{JoinState, RecentContacts, TableState, wait_until};
 use crate::environment::Environment;
 use crate::error::{JoinError, NodeError};
-use crate::peer::{Peer, PeerError, identify};
+use crate::peer::{Peer, PeerError, PeerErrorKind, identify};
 use crate::transport::NodeTransport;
 
 /// The delay after the first failed attempt; it doubles up to [`MAX_RETRY_DELAY`].
@@ -63,6 +66,11 @@ pub(crate) struct Joiner {
     pub(crate) table_state: watch::Receiver<TableState>,
     /// The bootstrap nodes.
     pub(crate) peers: Vec<Peer>,
+    /// The ids of the bootstrap nodes that have answered, by their indexes. `None` in a closed
+    /// network, where the certificates say which nodes exist.
+    pub(crate) bootstrap_ids: Option<Mutex<BTreeMap<usize, NodeId>>>,
+    /// Ends the pause between attempts when an operation has failed for lack of peers.
+    pub(crate) needs_peers: Arc<Notify>,
     pub(crate) uses_mdns: bool,
     pub(crate) reachability: Option<watch::Receiver<Reachability>>,
     pub(crate) recent_contacts: RecentContacts,
@@ -81,6 +89,7 @@ impl Joiner {
         mut network_changes: watch::Receiver<()>,
     ) {
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let mut next_warning = Instant::now();
         loop {
             let mut was_contacted = false;
             let relays = self.relays();
@@ -98,14 +107,20 @@ impl Joiner {
                 Err(error) => {
                     let has_dialled = error != JoinError::NoBootstrapNodes;
                     let delay = backoff.next_delay();
-                    self.report_failure(error, delay);
-                    let is_online = tokio::select! {
+                    // Early attempts add no lines to the log.
+                    if has_dialled && next_warning <= Instant::now() {
+                        next_warning = Instant::now() + delay;
+                        warn_of(&error, delay);
+                    }
+                    self.report_failure(error);
+                    let is_early = tokio::select! {
                         // Another node may contact this one before the next attempt.
                         contacted = timeout(delay, self.wait_for_contact()) => match contacted {
                             Ok(false) => return,
                             contacted => contacted.is_ok(),
                         },
                         true = self.wait_for_new_relay(&relays) => true,
+                        () = self.needs_peers.notified(), if has_dialled => true,
                         Ok(()) = network_changes.changed() => {
                             backoff.reset();
                             sleep(SETTLE_DELAY).await;
@@ -113,13 +128,14 @@ impl Joiner {
                         }
                     };
                     // The next attempt uses the new contact, and the bootstrap nodes as well.
-                    if is_online && has_dialled {
+                    if is_early && has_dialled {
                         sleep(MIN_RETRY_DELAY).await;
                     }
                     continue;
                 }
             }
             backoff.reset();
+            next_warning = Instant::now();
             self.state.send_replace(JoinState::Joined);
             self.set_bootstrap_failed(false);
             if was_contacted {
@@ -137,21 +153,11 @@ impl Joiner {
 
     /// Reports a failed attempt. The search in the Mainline DHT reports the first one, if it fails
     /// too.
-    fn report_failure(&self, error: JoinError, retry_in: Duration) {
+    fn report_failure(&self, error: JoinError) {
         self.set_bootstrap_failed(true);
         if error == JoinError::NoBootstrapNodes {
             return;
         }
-        let hint = match error {
-            JoinError::Unreachable {
-                lookup: Some(QueryError::NotAdmitted),
-                ..
-            } => {
-                "ask the operators of the bootstrap nodes about their bans and their rule for peers"
-            }
-            _ => "check that the bootstrap nodes run, and that this network allows outgoing UDP",
-        };
-        tracing::warn!(%error, ?retry_in, "could not join; {hint}");
         if self.bootstrap_failed.is_none() || *self.state.borrow() != JoinState::Joining {
             self.state.send_replace(JoinState::Failed(error));
         }
@@ -333,7 +339,7 @@ impl Joiner {
         has_contacts: bool,
         errors: &mut Vec<PeerError>,
     ) -> (Vec<Contact<NodeAddress>>, usize) {
-        let identify = |peer| identify(&self.transport, peer);
+        let identify = |peer| self.identify(peer);
         let mut untried = peers.iter();
         let mut dials: FuturesUnordered<_> =
             untried.by_ref().take(parallel).map(identify).collect();
@@ -366,6 +372,48 @@ impl Joiner {
                 }
             }
         }
+        self.report_bootstrap_nodes().await;
         (contacts, peers.len() - untried.len())
     }
+
+    /// Dials a bootstrap node, and remembers its id.
+    async fn identify(&self, peer: &Peer) -> Result<Contact<NodeAddress>, PeerError> {
+        let result = identify(&self.transport, peer).await;
+        let id = match &result {
+            Ok(contact) => contact.id,
+            Err(error) if matches!(error.kind, PeerErrorKind::ThisNode) => {
+                self.transport.local().id
+            }
+            Err(_) => return result,
+        };
+
+        if let Some(ids) = &self.bootstrap_ids {
+            let indexes = (0..self.peers.len()).filter(|&index| self.peers[index] == *peer);
+            ids.lock().extend(indexes.map(|index| (index, id)));
+        }
+        result
+    }
+
+    /// Passes the bootstrap nodes to the state machine, which is not alone while one of them is
+    /// missing.
+    async fn report_bootstrap_nodes(&self) {
+        let Some(known) = &self.bootstrap_ids else {
+            return;
+        };
+        let ids = (0..self.peers.len()).map(|index| known.lock().get(&index).copied());
+        let input = Input::SetBootstrapNodes { ids: ids.collect() };
+        // The next query notices a driver that has stopped.
+        let _ = self.engine.send(DriverCommand::Input(input)).await;
+    }
+}
+
+fn warn_of(error: &JoinError, retry_in: Duration) {
+    let hint = match error {
+        JoinError::Unreachable {
+            lookup: Some(QueryError::NotAdmitted),
+            ..
+        } => "ask the operators of the bootstrap nodes about their bans and their rule for peers",
+        _ => "check that the bootstrap nodes run, and that this network allows outgoing UDP",
+    };
+    tracing::warn!(%error, ?retry_in, "could not join; {hint}");
 }

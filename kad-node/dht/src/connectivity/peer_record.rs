@@ -17,8 +17,9 @@ mod schedule;
 
 use std::time::Duration;
 
+use kad_core::quorum::{Reason, Wait};
 use kad_core::record::next_version_number;
-use kad_core::{Command, ErrorChain, Keypair, Record, Rules, SignedVersion, Verdict, outcome};
+use kad_core::{Command, ErrorChain, Keypair, Record, Rules, SignedVersion, outcome};
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::NodeAddress;
@@ -53,8 +54,7 @@ pub(crate) struct PeerRecordPublisher {
     pub(crate) reachability: watch::Receiver<Reachability>,
     pub(crate) join: watch::Receiver<JoinState>,
     pub(crate) engine: WeakDriverHandle,
-    /// Acknowledgements after which a write succeeds.
-    pub(crate) quorum: usize,
+
     /// The minimum average interval between two writes; a change is delayed by a fifth of it.
     /// [`MIN_WRITE_INTERVAL`] except in tests.
     pub(crate) min_interval: Duration,
@@ -211,21 +211,16 @@ impl PeerRecordPublisher {
                 .map_err(NodeError::from)?,
             expected: None,
             republish: false,
-            quorum: self.quorum,
+            wait: Wait::Quorum,
         };
-        let outcome::Stored {
-            holders, refused, ..
-        } = self.engine.ask(command).await?;
-        let is_stale =
-            |verdict: &Verdict| matches!(verdict, Verdict::Stale { .. } | Verdict::Conflict { .. });
-        let stale = refused
-            .iter()
-            .filter(|(_, verdict)| is_stale(verdict))
-            .count();
-        match holders.len() {
-            stored if stale > stored => Err(PublishError::Stale),
-            0 => Err(PublishError::Refused),
-            _ => Ok(()),
+        let stored: outcome::Stored<_> = self.engine.ask(command).await?;
+        let reason = stored.count.cause.map(|cause| cause.reason);
+        if !stored.is_success() && reason == Some(Reason::NewerVersion) {
+            Err(PublishError::Stale)
+        } else if stored.holders.is_empty() {
+            Err(PublishError::Refused)
+        } else {
+            Ok(())
         }
     }
 

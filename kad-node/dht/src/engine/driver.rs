@@ -12,6 +12,7 @@
 //! new requests of peers. So a request whose response has already arrived never times out. The driver
 //! awaits only its channels.
 
+mod checks;
 mod effects;
 mod exclusion;
 mod reads;
@@ -34,7 +35,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
 use self::reads::{Answer, MAX_READS, Query, Reading};
-use super::join_state::{RecentContacts, TableState};
+use super::join_state::{JoinState, RecentContacts, TableState};
 use super::rpc::{Incoming, Rpc, VerifiedResponse};
 use crate::environment::Clock;
 use crate::error::NodeError;
@@ -113,6 +114,7 @@ pub(crate) struct DriverParts {
     pub(crate) commands: mpsc::Receiver<DriverCommand>,
     pub(crate) events: broadcast::Sender<Event<NodeAddress>>,
     pub(crate) table_state: watch::Sender<TableState>,
+    pub(crate) join: watch::Receiver<JoinState>,
     pub(crate) recent_contacts: RecentContacts,
     /// The keys that sign republications of leased records.
     pub(crate) signers: Arc<[Keypair]>,
@@ -172,6 +174,10 @@ impl Driver {
         let mut restrictions = driver.parts.rpc.gate.restrictions();
         // The saved storing nodes may be banned.
         restrictions.mark_changed();
+        let mut join = driver.parts.join.clone();
+        driver.feed(Input::SetJoining { is_joining: true });
+        join.mark_changed();
+
         let mut running = true;
         let mut catching_up = None;
         while running {
@@ -199,6 +205,12 @@ impl Driver {
                         running &= driver.execute(command);
                     }
                 }
+                // After the commands, which carry the bootstrap nodes of the attempt that has
+                // ended.
+                Ok(()) = join.changed() => {
+                    let is_joining = *join.borrow_and_update() == JoinState::Joining;
+                    driver.feed(Input::SetJoining { is_joining });
+                }
                 // If the transport has closed, the supervisor stops the node.
                 1.. = incoming.recv_many(&mut requests, BATCH_SIZE) => {
                     for Incoming { from, client_mode, request, reply } in requests.drain(..) {
@@ -218,7 +230,7 @@ impl Driver {
     fn feed(&mut self, input: Input<NodeAddress>) {
         let now = self.parts.clock.now();
         self.parts.machine.handle(now, input, &mut self.outbox);
-        self.drain(now, None);
+        self.drain(now);
     }
 
     fn complete(&mut self, completion: Completion) {

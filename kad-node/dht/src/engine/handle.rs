@@ -9,7 +9,7 @@ use kad_core::protocol::CallAnswer;
 use kad_core::{Command, Contact, Event, Input, Kademlia, QueryError, QueryId};
 use kad_net::quic::NodeAddress;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::engine::driver::DriverCommand;
@@ -30,6 +30,8 @@ pub(crate) struct DriverHandle {
     commands: mpsc::Sender<DriverCommand>,
     /// If set, queries of a starting node wait for the first contact.
     startup: Option<Startup>,
+    /// Notified when a query has failed for lack of peers.
+    pub(crate) needs_peers: Arc<Notify>,
     pub(crate) observer: Arc<OnceLock<Observer>>,
     /// Takes the answers of peers to the [`Command::Query`] of this handle.
     peer_answers: Option<mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>>,
@@ -79,6 +81,7 @@ impl DriverHandle {
         Self {
             commands,
             startup,
+            needs_peers: Arc::default(),
             observer: Arc::default(),
             peer_answers: None,
         }
@@ -96,7 +99,7 @@ impl DriverHandle {
     }
 
     /// Like [`query`](Self::query), without the id.
-    pub(crate) async fn ask<T: Outcome<NodeAddress>>(
+    pub(crate) async fn ask<T: Outcome<NodeAddress, Error: Into<NodeError>>>(
         &self,
         command: Command<NodeAddress>,
     ) -> Result<(T, QueryStats), NodeError> {
@@ -105,8 +108,8 @@ impl DriverHandle {
     }
 
     /// Runs a command, and returns its outcome and its id in events. While the node starts, a
-    /// command that fails for lack of contacts or in the store is repeated once there is a contact.
-    pub(crate) async fn query<T: Outcome<NodeAddress>>(
+    /// lookup that fails for lack of contacts is repeated once there is a contact.
+    pub(crate) async fn query<T: Outcome<NodeAddress, Error: Into<NodeError>>>(
         &self,
         command: Command<NodeAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
@@ -114,7 +117,7 @@ impl DriverHandle {
             return self.query_in_turn(command).await;
         };
         let error = match self.query_in_turn(command.clone()).await {
-            Err(error @ (NodeError::Query(QueryError::NoContacts) | NodeError::Store(_))) => error,
+            Err(error @ NodeError::Query(QueryError::NoContacts)) => error,
             ended => return ended,
         };
         match timeout(FIRST_CONTACT_TIMEOUT, startup.clone().first_contact()).await {
@@ -124,7 +127,7 @@ impl DriverHandle {
     }
 
     /// Waits while the node runs too many queries. Each of these ends within its own timeout.
-    async fn query_in_turn<T: Outcome<NodeAddress>>(
+    async fn query_in_turn<T: Outcome<NodeAddress, Error: Into<NodeError>>>(
         &self,
         command: Command<NodeAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
@@ -139,7 +142,7 @@ impl DriverHandle {
         }
     }
 
-    async fn query_once<T: Outcome<NodeAddress>>(
+    async fn query_once<T: Outcome<NodeAddress, Error: Into<NodeError>>>(
         &self,
         command: Command<NodeAddress>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
@@ -161,11 +164,16 @@ impl DriverHandle {
                 Event::Closest(ended) => observer("lookup", ended.stats),
                 Event::Located(ended) => observer("lookup", ended.stats),
                 Event::Found(ended) => observer("read", ended.stats),
-                Event::Stored(ended) => observer("write", ended.stats),
+                Event::Written(ended) => observer("write", ended.stats),
                 _ => {}
             }
         }
-        outcome_of(outcome.ok())
+
+        let result = outcome_of(outcome.ok());
+        if result.as_ref().is_err_and(NodeError::is_cut_off) {
+            self.needs_peers.notify_waiters();
+        }
+        result
     }
 
     pub(crate) async fn bootstrap(
@@ -230,12 +238,16 @@ fn inspection<T: Send + 'static>(
 }
 
 /// The outcome in the event that ended a query; a driver that has stopped sends none.
-fn outcome_of<T: Outcome<NodeAddress>>(
+fn outcome_of<T: Outcome<NodeAddress, Error: Into<NodeError>>>(
     answer: Option<Result<Event<NodeAddress>, NodeError>>,
 ) -> Result<(QueryId, T, QueryStats), NodeError> {
     let event = answer.ok_or(NodeError::Stopped)??;
     let finished = event.finished().ok_or(NodeError::Stopped)?;
-    Ok((finished.query, finished.result?, finished.stats))
+    Ok((
+        finished.query,
+        finished.result.map_err(Into::into)?,
+        finished.stats,
+    ))
 }
 
 /// A [`DriverHandle`] for tasks of the node, which must not keep the node alive.
@@ -259,7 +271,7 @@ impl WeakDriverHandle {
 
     /// Runs a command, and returns its outcome. Dropping the future does not cancel the query
     /// immediately: callers stop with the node.
-    pub(crate) async fn ask<T: Outcome<NodeAddress>>(
+    pub(crate) async fn ask<T: Outcome<NodeAddress, Error: Into<NodeError>>>(
         &self,
         command: Command<NodeAddress>,
     ) -> Result<T, NodeError> {

@@ -1,11 +1,12 @@
-//! Signs and stores provider announcements, and keeps the address in leased announcements current.
+//! Adds the address of this node to its announcements, and keeps it current in leased
+//! announcements.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::record::{MAX_CLOCK_SKEW, MAX_PROVIDER_PAYLOAD, Slot, next_version_number};
+use kad_core::record::{MAX_PROVIDER_PAYLOAD, Slot};
 use kad_core::{
-    Announcement, ErrorChain, Event, Key, Keypair, Kind, NodeId, Record, RecordError, UnixTime,
+    Announcement, ErrorChain, Event, Keypair, Kind, NodeId, QueryError, Record, UnixTime,
 };
 use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
@@ -16,166 +17,12 @@ use tokio::time::sleep;
 
 use crate::NodeError;
 use crate::connectivity::backoff::Backoff;
-use crate::node::write::MAX_BUFFERED;
-use crate::node::{Node, Stored, WriteOptions};
-use crate::operations::{BatchReport, KeyOutcome};
-
-/// Versions of one announcement that are tried. The third attempt covers holders that report
-/// different versions.
-const MAX_ATTEMPTS: usize = 3;
+use crate::node::{Node, PutOptions};
 
 /// The delay before leased announcements get a new address, as addresses change several times
 /// during a change of network. It doubles after failures, up to the maximum.
 const MIN_ADDRESS_DELAY: Duration = Duration::from_secs(2);
 const MAX_ADDRESS_DELAY: Duration = Duration::from_secs(600);
-
-/// Signs announcements, or withdrawals of announcements, that differ only in their key.
-pub(crate) struct Announcer<'a> {
-    node: &'a Node,
-    provider: &'a Keypair,
-    ttl: Duration,
-    /// `None` withdraws.
-    payload: Option<Bytes>,
-}
-
-impl<'a> Announcer<'a> {
-    /// Announces with this payload. If `provider` is this node, in server mode, the announcement
-    /// includes its address, which a few contacts are asked for once.
-    pub(crate) async fn new(
-        node: &'a Node,
-        provider: &'a Keypair,
-        payload: &[u8],
-        ttl: Duration,
-    ) -> Self {
-        let address = if provider.public() == node.inner.keypair.public() {
-            node.announced_address().await
-        } else {
-            None
-        };
-        Self {
-            node,
-            provider,
-            ttl,
-            payload: Some(signed_payload(address.as_ref(), payload)),
-        }
-    }
-
-    /// Withdraws. The withdrawal lives as long as the longest-lived announcement that it may
-    /// replace.
-    pub(crate) fn withdrawing(node: &'a Node, provider: &'a Keypair) -> Self {
-        Self {
-            node,
-            provider,
-            ttl: node.inner.rules.max_ttl,
-            payload: None,
-        }
-    }
-
-    /// Stores the record for one key.
-    pub(crate) async fn announce(
-        &self,
-        key: Key,
-        options: WriteOptions,
-    ) -> Result<Stored, NodeError> {
-        let _guard = self.node.begin_write(self.slot(key)).await?;
-        let mut stored = self.node.publish(&self.record(key, 0)?, options).await;
-        for _ in 1..MAX_ATTEMPTS {
-            let Some(previous) = self.version_to_outbid(&stored) else {
-                break;
-            };
-            let retry = async {
-                self.node
-                    .publish(&self.record(key, previous)?, options)
-                    .await
-            };
-            stored = retry.await.map_err(NodeError::unconfirmed);
-        }
-        stored
-    }
-
-    /// Stores the records for many keys, and calls `done` once for each key.
-    pub(crate) async fn announce_many(
-        &self,
-        mut keys: impl Iterator<Item = Key> + Send,
-        options: WriteOptions,
-        mut done: impl FnMut(KeyOutcome<Stored>) + Send,
-    ) -> Result<BatchReport, NodeError> {
-        options.check()?;
-        let mut report = BatchReport::default();
-        loop {
-            let positions = report.keys..;
-            let next = positions.zip(keys.by_ref().take(MAX_BUFFERED));
-            let mut pending = Vec::from_iter(next.map(|(position, key)| (position, key, 0)));
-            if pending.is_empty() {
-                return Ok(report);
-            }
-            for attempt in 1..=MAX_ATTEMPTS {
-                let batch = std::mem::take(&mut pending);
-                let records = (0..batch.len()).map(|index| {
-                    let (_, key, previous) = batch[index];
-                    (key, self.record(key, previous))
-                });
-                let on_outcome = |mut one: KeyOutcome<Stored>| {
-                    one.position = batch[one.position as usize].0;
-                    match self.version_to_outbid(&one.outcome) {
-                        Some(previous) if attempt < MAX_ATTEMPTS => {
-                            pending.push((one.position, one.key, previous));
-                        }
-                        _ => {
-                            report.keys += 1;
-                            report.failed += u64::from(one.outcome.is_err());
-                            done(one);
-                        }
-                    }
-                };
-                let effort = self.node.store_many(records, options, on_outcome).await?;
-                report.requests += effort.requests;
-                report.queries += effort.queries;
-                if pending.is_empty() {
-                    break;
-                }
-            }
-        }
-    }
-
-    fn slot(&self, key: Key) -> Slot {
-        Slot {
-            key,
-            kind: Kind::Provider,
-            subkey: self.provider.node_id().into(),
-        }
-    }
-
-    /// Signs the version of an announcement that follows `previous`.
-    fn record(&self, key: Key, previous: u64) -> Result<Record, RecordError> {
-        self.sign(
-            key,
-            next_version_number(previous, self.node.inner.environment.wall_clock()),
-        )
-    }
-
-    fn sign(&self, key: Key, version: u64) -> Result<Record, RecordError> {
-        let now = self.node.now();
-        let announcement = Announcement {
-            key,
-            version,
-            issued: now,
-            expiry: now + self.ttl,
-            payload: self.payload.as_deref(),
-        };
-        Record::provider(self.provider, &announcement, &self.node.inner.rules, now)
-    }
-
-    /// The version against which a write has lost. Reports are not verified, so a version counts only
-    /// if a clock within the tolerance may have produced it.
-    fn version_to_outbid(&self, outcome: &Result<Stored, NodeError>) -> Option<u64> {
-        let &NodeError::Conflict { current } = outcome.as_ref().err()?.reason() else {
-            return None;
-        };
-        let latest = self.node.now() + 2 * MAX_CLOCK_SKEW;
-        (UnixTime::from_micros(current) <= latest).then_some(current)
-    }
-}
 
 /// The payload of an announcement, with the address in front if that fits.
 fn signed_payload(address: Option<&NodeAddress>, payload: &[u8]) -> Bytes {
@@ -186,6 +33,17 @@ fn signed_payload(address: Option<&NodeAddress>, payload: &[u8]) -> Bytes {
 }
 
 impl Node {
+    /// The payload that `provider` signs. For this node in server mode it includes the address,
+    /// which a few contacts are asked for.
+    pub(super) async fn announced_payload(&self, provider: &Keypair, payload: &[u8]) -> Bytes {
+        let address = if provider.public() == self.inner.keypair.public() {
+            self.announced_address().await
+        } else {
+            None
+        };
+        signed_payload(address.as_ref(), payload)
+    }
+
     /// The address for the announcements of this node; a client has none.
     async fn announced_address(&self) -> Option<NodeAddress> {
         if self.is_client() {
@@ -274,8 +132,15 @@ impl Node {
         slot: Slot,
         address: Option<&NodeAddress>,
     ) -> Result<(), NodeError> {
-        // Writes of single announcements wait meanwhile.
-        let _guard = self.inner.record_locks.lock(slot).await;
+        // A running put may fail and end its lease, which this update would then take again.
+        let is_writing = self
+            .inner
+            .engine
+            .inspect(move |machine| machine.is_writing(&slot));
+        if is_writing.await? {
+            return Err(QueryError::TooMany.into());
+        }
+
         let stored = self.read_store(move |reader| reader.get(&slot)).await?;
         let Some(stored) =
             stored.filter(|stored| stored.lease_ttl.is_some() && !stored.raw.is_tombstone())
@@ -288,16 +153,23 @@ impl Node {
             return Ok(());
         }
         let issued = stored.raw.issued().unwrap_or_default();
-        let announcer = Announcer {
-            node: self,
-            provider: self.keypair(),
-            ttl: Duration::from_secs(stored.raw.expiry().secs_since(issued)),
-            payload: Some(payload),
+        let ttl = Duration::from_secs(stored.raw.expiry().secs_since(issued));
+        let now = self.now();
+        let announcement = Announcement {
+            key: slot.key,
+            // A concurrent put or withdrawal has the clock as its version, and so wins.
+            version: stored.raw.version().saturating_add(1),
+            issued: now,
+            expiry: now + ttl,
+            payload: Some(&payload),
         };
-        // A concurrent write of many announcements has the clock as its version, and so wins.
-        let record = announcer.sign(slot.key, stored.raw.version().saturating_add(1))?;
-        let options = WriteOptions::default().republish(true).quorum(1);
-        self.publish(&record, options).await.map(drop)
+        let record = Record::provider(self.keypair(), &announcement, self.rules(), now)?;
+
+        let options = PutOptions::default()
+            .republish(true)
+            .quorum(1)
+            .wait_for_all(true);
+        self.put_draft(record.into(), options).await.map(drop)
     }
 }
 

@@ -1,10 +1,10 @@
 //! Estimates how many bytes a small network can still store, so that a put that cannot fit fails
 //! early.
 
+use kad_core::QueryError;
 use kad_core::record::ReplicaClass;
-use kad_core::{NetworkKind, QueryError};
 
-use super::{Node, WriteOptions};
+use super::{Node, PutOptions};
 use crate::NodeError;
 
 impl Node {
@@ -13,7 +13,7 @@ impl Node {
     pub(crate) async fn capacity(
         &self,
         replicas: ReplicaClass,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Option<u64> {
         let config = &self.inner.config;
         let _ = self.joined().await;
@@ -42,11 +42,7 @@ impl Node {
             .max(free.len())
             .min(config.replicas(replicas))
             .min(config.replicas(options.replication_factor));
-        let needed = options.quorum.unwrap_or_else(|| match self.network_kind() {
-            NetworkKind::Cluster | NetworkKind::Private => replication_factor / 2 + 1,
-            // Full nodes do not count as storing nodes.
-            NetworkKind::Open => 1,
-        });
+        let needed = options.quorum.unwrap_or(replication_factor / 2 + 1);
         (free.len() >= needed).then(|| capacity(free, config.replicas(replicas), needed))
     }
 }

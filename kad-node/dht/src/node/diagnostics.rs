@@ -186,7 +186,7 @@ impl Diagnostics<'_> {
     ) -> Result<Vec<Holder<NodeAddress>>, NodeError> {
         Ok(self
             .node
-            .find(key, kind, Read::CountReplicas)
+            .find(key, kind, Read::CountReplicas, None)
             .await?
             .0
             .holders)

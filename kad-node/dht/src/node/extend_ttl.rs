@@ -7,7 +7,7 @@ use kad_core::replication::summary::Prefix;
 use kad_core::{Command, Key, QueryError, UnixTime, outcome};
 
 use super::many::PARALLEL_REGIONS;
-use super::{Node, ReplicaCount, WriteOptions};
+use super::{Node, PutOptions, ReplicaCount};
 use crate::NodeError;
 
 /// The result of a TTL extension.
@@ -27,7 +27,7 @@ impl Node {
         mut keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<Extended, NodeError> {
         keys.sort_unstable();
         keys.dedup();
@@ -55,7 +55,7 @@ impl Node {
         mut keys: Vec<Key>,
         replicas: ReplicaClass,
         expiry: UnixTime,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Extended {
         let mut extended = Extended::default();
         while !keys.is_empty() {
@@ -84,8 +84,15 @@ impl Node {
                 let outcome = if placement.needs_lookup {
                     Err(QueryError::Unanswered.into())
                 } else {
-                    self.count_replicas(&placement.stored, replicas, options)
-                        .check(options.quorum)
+                    let limit = self.inner.config.replicas(options.replication_factor);
+                    let count = placement.stored.count.limited_to(limit);
+                    match count.check(options.quorum) {
+                        Ok(()) => Ok(count),
+                        Err(shortfall) => Err(NodeError::QuorumNotMet {
+                            shortfall,
+                            replicas: Some(Box::new(count)),
+                        }),
+                    }
                 };
                 extended.outcomes.push((key, outcome));
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kad_core::outcome::{Repaired, ReplicaCensus};
 use kad_core::record::MAX_RECORD;
 use kad_core::replication::StoringNode;
-use kad_core::{Command, ErrorChain, Event, Input, NetworkKind, QueryError};
+use kad_core::{Command, ErrorChain, Event, Input, Kademlia, NetworkKind, QueryError};
 use kad_net::quic::NodeAddress;
 use kad_store::StoreError;
 use tokio::sync::broadcast::error::RecvError;
@@ -77,6 +77,9 @@ pub enum HealthProblem {
     /// The node has no records and no peers. It may be a first node that was set up again, and that
     /// its network has not contacted yet.
     Alone,
+    /// The node has lost its peers, or has not reached its bootstrap nodes, so that its writes have
+    /// no quorum.
+    CutOff,
     /// The comparison with the other nodes has not ended, or a node failed during it.
     Incomplete,
 }
@@ -196,6 +199,9 @@ impl fmt::Display for HealthProblem {
                 f,
                 "other nodes report {nodes} further machines that do not answer"
             ),
+            Self::CutOff => {
+                f.write_str("the node is cut off from its peers, so writes have no quorum")
+            }
             Self::Alone => f.write_str("the node has no peers"),
             Self::Incomplete => f.write_str("the comparison with the other nodes is not complete"),
         }
@@ -277,8 +283,8 @@ impl Diagnostics<'_> {
         let mut problems = Vec::from_iter(self.node.local_store().error().map(store_fails));
         // A server whose other machines are down or have left still serves its data.
         let had_peers = !unreachable.is_empty() || stats.contacts_added > 0 || storage.records > 0;
-        let is_cut_off = stats.contacts == 0 && (self.node.is_client() || !had_peers);
-        if is_cut_off && let JoinState::Failed(error) = self.node.join_state() {
+        let is_useless = stats.contacts == 0 && (self.node.is_client() || !had_peers);
+        if is_useless && let JoinState::Failed(error) = self.node.join_state() {
             problems.push(HealthProblem::NotJoined(error));
         }
         problems.extend(is_leaving.then_some(HealthProblem::Leaving));
@@ -309,6 +315,13 @@ impl Diagnostics<'_> {
         }
         problems.extend(unreachable.into_iter().map(HealthProblem::Unreachable));
         problems.extend(unless_zero(unmet, HealthProblem::Unmet));
+        // A cluster has named its unreachable machines.
+        if !is_useless
+            && self.node.network_kind() != NetworkKind::Cluster
+            && self.node.inner.engine.inspect(Kademlia::is_cut_off).await?
+        {
+            problems.push(HealthProblem::CutOff);
+        }
         if problems.is_empty() && is_alone {
             problems.push(HealthProblem::Alone);
         }

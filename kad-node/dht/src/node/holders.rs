@@ -235,7 +235,9 @@ impl<'a> HolderCounter<'a> {
     async fn look_up(&self, tally: &mut Tally) -> Result<(), NodeError> {
         let found =
             match Box::pin(self.node.diagnostics().holders(tally.key, Kind::Immutable)).await {
-                Err(NodeError::Query(_) | NodeError::Denied(_)) => return Ok(()),
+                Err(
+                    NodeError::Query(_) | NodeError::QuorumNotMet { .. } | NodeError::Denied(_),
+                ) => return Ok(()),
                 found => found?,
             };
         let ids = found.iter().map(|holder| {

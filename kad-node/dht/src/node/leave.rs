@@ -16,7 +16,7 @@ use kad_net::quic::NodeAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::holders::{HolderCount, HolderCounter};
-use super::{Node, WriteOptions};
+use super::{Node, PutOptions};
 use crate::NodeError;
 use crate::engine::holdings::Check;
 
@@ -246,10 +246,9 @@ impl Cluster<'_> {
             .await
     }
 
-    /// Asks the k closest contacts how many storing nodes they count. In a cluster, a
-    /// client that has just started should call this before it writes: it knows only the nodes that
-    /// answer, and would want too few replicas while machines are down. The put of a file calls it
-    /// by itself. Contacts that fail are ignored. Does nothing in the other kinds of network.
+    /// Asks the k closest contacts how many storing nodes they count. A node does so by itself
+    /// before its first operation; call this for a current count directly after machines have left.
+    /// Contacts that fail are ignored. Does nothing in the other kinds of network.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -302,10 +301,7 @@ impl Cluster<'_> {
     /// extension lists the same mark until shortly before its replica expires, so the census has
     /// not found it.
     async fn hand_over_ttls(self, mut census: ReplicaCensus) -> Result<(), LeaveError> {
-        let options = WriteOptions {
-            quorum: Some(1),
-            ..WriteOptions::default()
-        };
+        let options = PutOptions::default().quorum(1);
         let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
         while let Some(from) = scan {
             let now = self.node.now();

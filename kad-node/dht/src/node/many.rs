@@ -11,31 +11,31 @@
 
 mod batches;
 
-use std::collections::BTreeMap;
-
-use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
-use kad_core::{Command, Key, Kind, Read, Record, RecordError, outcome};
+use kad_core::operation::Draft;
+use kad_core::outcome::WrittenMany;
+use kad_core::{Command, Key, Kind, Read, RecordError};
 
 use self::batches::batches;
-use super::write::{MAX_BUFFERED, PendingWrite};
-use super::{Node, Stored, Value, WriteOptions};
+use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
 
+/// Records that a call holds in memory at a time.
+const MAX_BUFFERED: usize = 16_384;
+
 /// Bytes of records that a call holds in memory at a time: 500 of the largest values. Exceeded by
-/// at most 32 records.
+/// at most one record.
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 /// Regions that are stored in parallel. Each has up to 2 k STOREs in flight.
 pub(super) const PARALLEL_REGIONS: usize = 4;
 
-/// Writes and reads of single keys that run in parallel: a sixteenth of the queries that an
+/// Reads that run in parallel: a sixteenth of the queries that an
 /// application can run.
 const PARALLEL_KEYS: usize = 16;
 
-/// Records that are created between two yields to the runtime, and validated concurrently. Signing
-/// them takes a millisecond.
-const CREATED_PER_YIELD: usize = 32;
+/// Records that are hashed or checked between two yields to the runtime.
+const CREATED_PER_YIELD: u64 = 32;
 
 /// The outcome for one of many keys.
 #[derive(Debug, Clone)]
@@ -63,17 +63,18 @@ pub struct BatchReport {
     pub queries: u64,
 }
 
-/// A record with its index in the input.
-type Numbered = (u64, Record);
+/// A record of the input.
+#[derive(Debug)]
+struct Item {
+    position: u64,
+    key: Key,
+    draft: Draft,
+}
 
-/// The checked writes of the buffered records, by their indexes in the input.
-type Pending<'a> = BTreeMap<u64, PendingWrite<'a>>;
-
-/// Removes the write of a buffered record.
-fn take<'a>(pending: &mut Pending<'a>, position: u64) -> PendingWrite<'a> {
-    pending
-        .remove(&position)
-        .expect("each buffered record has a write, which is finished once")
+impl Item {
+    fn bytes(&self) -> usize {
+        self.draft.value().map_or(0, <[u8]>::len)
+    }
 }
 
 /// Counts outcomes, and passes them to the caller.
@@ -88,8 +89,8 @@ impl<F> Reporter<F> {
         Self { report, done }
     }
 
-    fn count_query(&mut self, requests: u32) {
-        self.report.queries += 1;
+    fn count_queries(&mut self, queries: usize, requests: u32) {
+        self.report.queries += queries as u64;
         self.report.requests += u64::from(requests);
     }
 
@@ -132,71 +133,57 @@ impl Node {
                 (
                     position,
                     key,
-                    self.find(key, Kind::Immutable, Read::First).await,
+                    self.find(key, Kind::Immutable, Read::First, None).await,
                 )
             })
             .buffer_unordered(PARALLEL_KEYS);
         let mut reporter = Reporter::new(done);
         while let Some((position, key, found)) = reads.next().await {
-            reporter.count_query(found.as_ref().map_or(0, |(_, stats)| stats.requests));
+            reporter.count_queries(1, found.as_ref().map_or(0, |(_, stats)| stats.requests));
             let value = found.map(|(found, stats)| Value::of(&found.records, stats));
             reporter.add(position, key, value)?;
         }
         Ok(reporter.report)
     }
 
-    pub(super) async fn store_many(
+    pub(super) async fn put_drafts(
         &self,
-        records: impl Iterator<Item = (Key, Result<Record, RecordError>)> + Send,
-        options: WriteOptions,
+        drafts: impl Iterator<Item = (Key, Result<Draft, RecordError>)> + Send,
+        options: PutOptions,
         done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
-        options.check()?;
-        // Regions depend on the size of the network. If joining fails, so do the queries.
+        // Regions depend on the size of the network. If joining fails, so do the writes.
         let _ = self.joined().await;
-        let mut records = (0..).zip(records);
+        self.before_write(options).await?;
+
         let mut reporter = Reporter::new(done);
-        loop {
-            let mut buffered = Vec::new();
-            let mut pending = Pending::new();
-            let mut bytes = 0;
-            while buffered.len() < MAX_BUFFERED && bytes < MAX_BUFFERED_BYTES {
-                let limit = CREATED_PER_YIELD.min(MAX_BUFFERED - buffered.len());
-                let created = Vec::from_iter(records.by_ref().take(limit));
-                if created.is_empty() {
-                    break;
-                }
-                let check = |(position, (key, record)): (
-                    u64,
-                    (Key, Result<Record, RecordError>),
-                )| async move {
-                    let checked = async {
-                        let record = record?;
-                        Ok((self.check_record(&record, options).await?, record))
+        let mut buffered = Vec::new();
+        let mut bytes = 0;
+        for (position, (key, draft)) in (0..).zip(drafts) {
+            match draft {
+                Ok(draft) => {
+                    let item = Item {
+                        position,
+                        key,
+                        draft,
                     };
-                    (position, key, checked.await)
-                };
-                for (position, key, checked) in join_all(created.into_iter().map(check)).await {
-                    match checked {
-                        Ok((write, record)) => {
-                            bytes += record.as_bytes().len();
-                            buffered.push((position, record));
-                            pending.insert(position, write);
-                        }
-                        Err(error) => reporter.add(position, key, Err(error))?,
-                    }
+                    bytes += item.bytes();
+                    buffered.push(item);
                 }
+                Err(error) => reporter.add(position, key, Err(error.into()))?,
+            }
+
+            if buffered.len() == MAX_BUFFERED || bytes >= MAX_BUFFERED_BYTES {
+                self.put_by_region(std::mem::take(&mut buffered), options, &mut reporter)
+                    .await?;
+                bytes = 0;
+            } else if position.is_multiple_of(CREATED_PER_YIELD) {
                 tokio::task::yield_now().await;
             }
-            if buffered.is_empty() {
-                return Ok(reporter.report);
-            }
-            let rest = self
-                .store_by_region(buffered, &mut pending, options, &mut reporter)
-                .await?;
-            self.store_singly(rest, &mut pending, options, &mut reporter)
-                .await?;
         }
+
+        self.put_by_region(buffered, options, &mut reporter).await?;
+        Ok(reporter.report)
     }
 
     /// The length of the prefix that the keys of a region share.
@@ -207,76 +194,41 @@ impl Node {
             .await
     }
 
-    /// Stores records in batches, some in parallel. Returns those that need lookups of their own.
-    async fn store_by_region(
+    /// Writes records in batches, some in parallel.
+    async fn put_by_region(
         &self,
-        records: Vec<Numbered>,
-        pending: &mut Pending<'_>,
-        options: WriteOptions,
-        reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored>) + Send>,
-    ) -> Result<Vec<Numbered>, NodeError> {
-        let mut queries = stream::iter(batches(records, self.region_bits().await?))
-            .map(|batch| async move {
-                let records = batch.iter().map(|(_, record)| record.clone()).collect();
-                let republish = options.republish;
-                (
-                    batch,
-                    self.inner
-                        .engine
-                        .query(Command::StoreMany { records, republish })
-                        .await,
-                )
-            })
-            .buffer_unordered(PARALLEL_REGIONS);
-        let mut rest = Vec::new();
-        while let Some((batch, result)) = queries.next().await {
-            reporter.count_query(result.as_ref().map_or(0, |(.., stats)| stats.requests));
-            let (query, outcome::StoredMany { placements }, stats) = match result {
-                Ok(result) => result,
-                Err(error) => {
-                    let error = self.write_error(error);
-                    for (position, record) in batch {
-                        let failed = take(pending, position).finish(Err(error.clone())).await;
-                        reporter.add(position, record.key(), failed)?;
-                    }
-                    continue;
-                }
-            };
-            for ((position, record), placement) in batch.into_iter().zip(placements) {
-                if placement.needs_lookup {
-                    rest.push((position, record));
-                } else {
-                    let written =
-                        self.write_outcome(&record, options, placement.stored, query, stats);
-                    let stored = take(pending, position).finish(written.check()).await;
-                    reporter.add(position, record.key(), stored)?;
-                }
-            }
-        }
-        Ok(rest)
-    }
-
-    async fn store_singly(
-        &self,
-        records: Vec<Numbered>,
-        pending: &mut Pending<'_>,
-        options: WriteOptions,
+        items: Vec<Item>,
+        options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored>) + Send>,
     ) -> Result<(), NodeError> {
-        let options = options.wait_for_all(true);
-        let mut writes = stream::iter(records)
-            .map(|(position, record)| {
-                let write = take(pending, position);
-                async move {
-                    let written = self.send_write(&record, None, options).await;
-                    let stored = written.and_then(|written| written.check());
-                    (position, record.key(), write.finish(stored).await)
-                }
+        let mut writes = stream::iter(batches(items, self.region_bits().await?))
+            .map(|batch| async move {
+                let command = Command::PutMany {
+                    drafts: batch.iter().map(|item| item.draft.clone()).collect(),
+                    options,
+                    writer: self.writer(),
+                };
+                (batch, self.inner.engine.query(command).await)
             })
-            .buffer_unordered(PARALLEL_KEYS);
-        while let Some((position, key, stored)) = writes.next().await {
-            reporter.count_query(stored.as_ref().map_or(0, |stored| stored.stats.requests));
-            reporter.add(position, key, stored)?;
+            .buffer_unordered(PARALLEL_REGIONS);
+
+        while let Some((batch, written)) = writes.next().await {
+            let (
+                query,
+                WrittenMany {
+                    results, queries, ..
+                },
+                stats,
+            ) = written?;
+            reporter.count_queries(queries, stats.requests);
+
+            for (item, result) in batch.into_iter().zip(results) {
+                let outcome = match result {
+                    Ok(written) => Ok(Stored::new(written, query, stats)),
+                    Err(error) => Err(self.write_error(error.into(), item.draft.kind())),
+                };
+                reporter.add(item.position, item.key, outcome)?;
+            }
         }
         Ok(())
     }

@@ -35,6 +35,9 @@ pub struct PeerAnswer {
 
 /// The answers to a [query](Node::query), as a stream in the order of their arrival. An error is the
 /// last item. Dropping the stream ends the query.
+///
+/// A stream is empty only if no node had an answer. If handlers were busy, have failed or have
+/// returned too many bytes, and no other node has answered, the stream ends with their error.
 #[must_use = "a query starts when its stream is polled"]
 pub struct Answers {
     /// `None` once the lookup has ended.
@@ -45,6 +48,9 @@ pub struct Answers {
     error: Option<CallError>,
     stats: Option<QueryStats>,
     failed_handlers: usize,
+    has_answer: bool,
+    /// The latest failure of a handler, which is the result of a query without any answer.
+    handler_error: Option<CallError>,
 }
 
 impl Answers {
@@ -78,8 +84,13 @@ impl Stream for Answers {
         while let Some((from, answer)) = ready!(this.answers.poll_recv(context)) {
             let CallAnswer::Payload(payload) = answer else {
                 this.failed_handlers += 1;
+                this.handler_error = Some(match answer {
+                    CallAnswer::Busy => CallError::Busy,
+                    _ => CallError::HandlerFailed,
+                });
                 continue;
             };
+            this.has_answer = true;
             let metadata = this.gate.metadata(from.id);
             return Poll::Ready(Some(Ok(PeerAnswer {
                 from,
@@ -87,7 +98,9 @@ impl Stream for Answers {
                 payload,
             })));
         }
-        Poll::Ready(this.error.take().map(Err))
+
+        let handler_error = this.handler_error.take().filter(|_| !this.has_answer);
+        Poll::Ready(this.error.take().or(handler_error).map(Err))
     }
 }
 
@@ -150,6 +163,8 @@ impl Node {
             error: None,
             stats: None,
             failed_handlers: 0,
+            has_answer: false,
+            handler_error: None,
         }
     }
 }

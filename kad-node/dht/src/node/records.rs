@@ -1,17 +1,14 @@
-//! Storing and reading values and provider announcements.
+//! Passes reads to the state machine, and converts their results.
 
 use kad_core::outcome::{self, QueryStats};
 use kad_core::record::chosen_key;
-use kad_core::{Command, Contact, Key, Kind, Listing, NodeId, QueryError, Read, Record};
+use kad_core::{Command, Contact, Key, Kind, Listing, NodeId, Read, Record};
 use kad_net::quic::NodeAddress;
 use kad_net::wire::announcement::split_address;
 
 use super::{Node, Provider, Value};
-use crate::diagnostics::JoinState;
-use crate::{Entry, NodeError, Refusal};
 
-/// Whether a read quorum has answered. The state machine does not report this yet.
-pub(super) const IS_CONFIRMED: bool = true;
+use crate::{Entry, NodeError, Refusal};
 
 /// The key of a topic, to announce a service and to find its [providers](Node::providers) by name.
 /// It is the key of the name as an [immutable value](Node::immutable), and the key in the DHT of
@@ -27,12 +24,8 @@ impl Node {
         key: Key,
         read: Read,
     ) -> Result<Option<Value>, NodeError> {
-        let (found, stats) = self.find(key, Kind::Immutable, read).await?;
+        let (found, stats) = self.find(key, Kind::Immutable, read, None).await?;
         Ok(Value::of(&found.records, stats))
-    }
-
-    pub(super) fn read_quorum(&self, quorum: Option<usize>) -> usize {
-        quorum.unwrap_or_else(|| self.inner.config.read_quorum())
     }
 
     /// The entries of a typed record, in the order of their subkeys.
@@ -42,8 +35,7 @@ impl Node {
         kind: Kind,
         quorum: Option<usize>,
     ) -> Result<Listing<Entry>, NodeError> {
-        let read = Read::Quorum(self.read_quorum(quorum));
-        let (found, _) = self.find_or_alone(key, kind, read).await?;
+        let (found, _) = self.find(key, kind, Read::Quorum, quorum).await?;
 
         let to_entry = |record| self.inner.policy.entry(record);
         let mut items = Vec::from_iter(found.records.iter().map(to_entry));
@@ -51,7 +43,7 @@ impl Node {
         Ok(Listing {
             items,
             is_complete: found.is_complete,
-            is_confirmed: IS_CONFIRMED,
+            is_confirmed: found.is_confirmed(),
         })
     }
 
@@ -60,10 +52,10 @@ impl Node {
         &self,
         key: Key,
         count: usize,
-        _quorum: Option<usize>,
+        quorum: Option<usize>,
     ) -> Result<Listing<Provider>, NodeError> {
         let (found, _) = self
-            .find(key, Kind::Provider, Read::Providers(count))
+            .find(key, Kind::Provider, Read::Providers(count), quorum)
             .await?;
         let providers = found
             .records
@@ -72,7 +64,7 @@ impl Node {
         Ok(Listing {
             items: providers.collect(),
             is_complete: found.is_complete,
-            is_confirmed: IS_CONFIRMED,
+            is_confirmed: found.is_confirmed(),
         })
     }
 
@@ -93,42 +85,18 @@ impl Node {
         key: Key,
         kind: Kind,
         read: Read,
+        quorum: Option<usize>,
     ) -> Result<(outcome::Found<NodeAddress>, QueryStats), NodeError> {
         if self.inner.policy.denies_key(key) {
             return Err(Refusal::new("the key is on the deny list").into());
         }
-        let command = Command::FindValue { key, kind, read };
-        let (found, stats): (outcome::Found<NodeAddress>, _) =
-            self.inner.engine.ask(command).await?;
-        // Only the validator makes the read of a single record partial.
-        if !kind.has_subkeys() && found.records.is_empty() && !found.is_complete && !stats.timed_out
-        {
-            return Err(NodeError::Undecided);
-        }
-        Ok((found, stats))
-    }
-
-    /// Like [`find`](Self::find), but a node that has no network to join knows that a record is absent.
-    pub(super) async fn find_or_alone(
-        &self,
-        key: Key,
-        kind: Kind,
-        read: Read,
-    ) -> Result<(outcome::Found<NodeAddress>, QueryStats), NodeError> {
-        match self.find(key, kind, read).await {
-            Err(NodeError::Query(QueryError::NoContacts))
-                if self.join_state() == JoinState::Alone =>
-            {
-                let nothing = outcome::Found {
-                    records: Vec::new(),
-                    withdrawals: Vec::new(),
-                    holders: Vec::new(),
-                    is_complete: true,
-                };
-                Ok((nothing, QueryStats::default()))
-            }
-            found => found,
-        }
+        let command = Command::Get {
+            key,
+            kind,
+            read,
+            quorum,
+        };
+        self.inner.engine.ask(command).await
     }
 
     /// The first k nodes in the order of holders of a key. Unlike in [`closest`](Self::closest), the

@@ -6,11 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 pub use kad_core::outcome::Pong;
 use kad_core::outcome::{self, QueryStats};
+use kad_core::quorum::ReplicaCount;
 use kad_core::record::Content;
 use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, Record, UnixTime};
 use kad_net::quic::NodeAddress;
-
-use super::ReplicaCount;
 
 /// The nodes closest to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,6 +113,27 @@ pub struct Stored {
     pub query: QueryId,
 }
 
+impl Stored {
+    pub(super) fn new(
+        written: outcome::Written<NodeAddress>,
+        query: QueryId,
+        stats: QueryStats,
+    ) -> Self {
+        Self {
+            key: written.key,
+            replicas: written.replicas,
+            holders: written.holders,
+            local: written.local,
+            version: written.version,
+            previous: written.previous,
+            is_superseded: written.is_superseded,
+            expires: written.expires,
+            stats,
+            query,
+        }
+    }
+}
+
 /// The newest version of a signed record that a quorum or this node has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -132,6 +152,37 @@ pub struct SignedValue {
     pub holders: usize,
     /// Requests and time that the query took.
     pub stats: QueryStats,
+}
+
+/// The value of a key, as returned by [`Node::get`](super::Node::get).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pair {
+    /// The bytes.
+    pub value: Bytes,
+    /// The version.
+    pub version: u64,
+    /// The id of the node that has written and signed this version.
+    pub writer: NodeId,
+    /// The public key of that node.
+    pub public_key: PublicKey,
+    /// When the value ends, unless its writer republishes it.
+    pub expires: UnixTime,
+    /// Whether a read quorum has answered. If not, a newer version may exist.
+    pub is_confirmed: bool,
+}
+
+impl Pair {
+    pub(super) fn new(signed: SignedValue) -> Self {
+        Self {
+            value: signed.value,
+            version: signed.version,
+            writer: NodeId::from_public_key(&signed.owner),
+            public_key: signed.owner,
+            expires: signed.expires,
+            is_confirmed: signed.is_confirmed,
+        }
+    }
 }
 
 /// A provider of the content that a key names.

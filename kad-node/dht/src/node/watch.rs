@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use kad_core::record::{Slot, version_order};
-use kad_core::{Key, Kind, Listing, NodeId, Record, UnixTime};
+use kad_core::{Input, Key, Kind, Listing, NodeId, Record, UnixTime};
 use tokio::sync::watch;
 
 use self::refresh::Refresher;
@@ -181,7 +181,8 @@ impl Node {
                 let record = view.records().next().filter(|record| record.expiry() > now);
                 if let Some(record) = record {
                     // A later read through this node must not return an older version.
-                    node.remember(slot, Some(record.clone()));
+                    let record = record.clone();
+                    node.inner.engine.feed_soon(Input::Observed { record });
                 }
 
                 let (holders, stats) = view.read.unwrap_or_default();
@@ -189,11 +190,9 @@ impl Node {
                     record: record.cloned(),
                     holders: holders.max(1),
                     stats,
+                    is_confirmed: view.failure.is_none(),
                 };
-                let mut change = reported.update(newest, now);
-                if let Some(Change::Written(value)) = &mut change {
-                    value.is_confirmed = view.failure.is_none();
-                }
+                let change = reported.update(newest, now);
 
                 let mut changes = Vec::from_iter(change.map(|change| change.map(convert)));
                 if has_recovered {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::driver::Leased;
-use kad_core::protocol::{Found, MAX_PEER_RECORD_BYTES, Request, Response};
+use kad_core::protocol::{Coverage, Found, MAX_PEER_RECORD_BYTES, Request, Response};
 use kad_core::record::Content;
 use kad_core::replication::summary::listed_mark;
 use kad_core::{Key, Kind, NodeId, Record, RecordError, StoreReply};
@@ -28,7 +28,6 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::validator::{Decision, Entry, GuardedValidator, RecordOrigin};
-use crate::NodeError;
 use crate::local_store::DenyList;
 
 /// Refused records, and postponed records, that repair skips although peers offer them. When a list
@@ -148,15 +147,6 @@ impl Policy {
         decisions
     }
 
-    /// Checks a record that the application writes.
-    pub(crate) async fn check_write(&self, record: &Record) -> Result<(), NodeError> {
-        match self.decide(record, RecordOrigin::Application).await {
-            Decision::Accept => Ok(()),
-            Decision::Refuse(refusal) => Err(refusal.into()),
-            Decision::Later => Err(NodeError::Undecided),
-        }
-    }
-
     /// Replaces the records of a request that are not accepted with an error.
     pub(crate) async fn filter_request(&self, mut request: Request, from: NodeId) -> Request {
         match &mut request {
@@ -191,8 +181,8 @@ impl Policy {
         let origin = RecordOrigin::Holder(from);
         match &mut response {
             Response::Values {
-                found, is_partial, ..
-            } => *is_partial |= self.filter_found(found, origin).await,
+                found, coverage, ..
+            } => self.filter_found(found, coverage, origin).await,
             Response::Nodes { peer_record, .. } => {
                 peer_record.take_if(|record| self.denied().has_record(record));
             }
@@ -219,16 +209,22 @@ impl Policy {
     /// application.
     pub(crate) async fn filter_local_read(&self, mut reply: StoreReply) -> StoreReply {
         if let StoreReply::Found {
-            found, is_partial, ..
+            found, coverage, ..
         } = &mut reply
         {
-            *is_partial |= self.filter_found(found, RecordOrigin::Local).await;
+            self.filter_found(found, coverage, RecordOrigin::Local)
+                .await;
         }
         reply
     }
 
-    /// Keeps the accepted records, and returns whether any record was postponed.
-    async fn filter_found(&self, found: &mut Vec<Found>, origin: RecordOrigin) -> bool {
+    /// Keeps the accepted records, and marks an answer with a postponed record.
+    async fn filter_found(
+        &self,
+        found: &mut Vec<Found>,
+        coverage: &mut Coverage,
+        origin: RecordOrigin,
+    ) {
         let mut records = Vec::new();
         for found in &*found {
             if let Found::Record(record) = found {
@@ -240,7 +236,9 @@ impl Policy {
         found.retain(|found| {
             matches!(found, Found::Digest { .. }) || remaining.next() == Some(&Decision::Accept)
         });
-        decisions.contains(&Decision::Later)
+        if decisions.contains(&Decision::Later) {
+            *coverage = Coverage::Postponed;
+        }
     }
 
     fn on_postponed(&self) {

@@ -352,7 +352,7 @@ impl From<MemberError> for Problem {
                 "add --inherit for a machine that replaces it, or choose another name",
             ),
             MemberError::LastReplica { .. } => (
-                Code::TooFewReplicas,
+                Code::QuorumNotMet,
                 "nothing was revoked; run 'kad-node admin leave' on that member, or start the members \
                  that do not answer; if it is stolen or gone for good, add --force",
             ),

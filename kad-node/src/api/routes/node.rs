@@ -278,7 +278,7 @@ impl From<LeaveError> for Problem {
                 ByteSize(needed).display().si(),
                 ByteSize(free).display().si(),
             )),
-            LeaveError::NotTaken(_) => problem(Code::TooFewReplicas)
+            LeaveError::NotTaken(_) => problem(Code::QuorumNotMet)
                 .with_hint("'kad-node status' on each node says what to do"),
             LeaveError::Node(error) => error.into(),
             _ => problem(Code::Internal),

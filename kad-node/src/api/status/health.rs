@@ -147,6 +147,9 @@ impl Api {
                 "to join again, run 'kad-node member add --inherit' with this name on a member, and \
                  'kad-node member join FILE' here"
             }
+            HealthProblem::CutOff => {
+                "check this machine's connection, and that its peers and bootstrap nodes are running"
+            }
             HealthProblem::Alone => self.second_node_hint(),
             HealthProblem::Fetching(_)
                 if self.node.diagnostics().network_kind() == NetworkKind::Open =>

@@ -98,7 +98,7 @@ pub enum Code {
     /// 502: the stored file or archive is invalid.
     Malformed,
     /// 502: too few nodes have acknowledged a write. Their replicas stay until they expire.
-    TooFewReplicas,
+    QuorumNotMet,
     /// 503: this node has no peers, so it cannot know what the network has.
     NoPeers,
     /// 503: this node is busy or stopping.
@@ -143,9 +143,7 @@ impl Code {
             Self::RateLimited => 429,
             Self::Denied => 451,
             Self::Internal | Self::LocalFile => 500,
-            Self::Incomplete | Self::Malformed | Self::TooFewReplicas | Self::ConnectionFailed => {
-                502
-            }
+            Self::Incomplete | Self::Malformed | Self::QuorumNotMet | Self::ConnectionFailed => 502,
             Self::NoPeers | Self::Unavailable | Self::StoreFailed | Self::NotRunning => 503,
             Self::NoAnswer => 504,
             Self::NoSpace => 507,
@@ -159,10 +157,12 @@ impl Code {
 pub struct Replicas {
     /// Nodes that acknowledged it.
     pub replicas: usize,
-    /// The replicas that it should have in this network; in an open network, the subnets.
+    /// The replicas that it should have in this network; with `subnets`, a number of subnets.
     pub replication_factor: usize,
-    /// The subnets with a replica, in an open network.
+    /// The subnets with a replica, in an open network with at least four subnets.
     pub subnets: Option<usize>,
+    /// Further replicas that the node is still writing.
+    pub pending: u16,
     /// Why replicas are missing, if any are.
     pub missing: Option<MissingReplicas>,
     /// The missing replicas and their remedy, as a sentence.

@@ -298,21 +298,18 @@ mod tests {
         let mut replicas = ReplicaCount::default();
         replicas.replicas = 1;
         replicas.replication_factor = 3;
-        replicas.full = 1;
-        replicas.unreachable = 1;
-        let few = Failure::from(NodeError::TooFewReplicas {
-            replicas,
-            needed: 2,
+        let few = Failure::from(NodeError::QuorumNotMet {
+            shortfall: replicas.check(None).unwrap_err(),
+            replicas: Some(Box::new(replicas)),
         });
         assert_eq!(few.status, EXIT_FAILURE);
-        for remedy in ["--max-storage", "kad-node admin forget ID", "--quorum 1"] {
-            assert!(few.to_string().contains(remedy), "{few:?}");
-        }
-        let lines: Vec<String> = few.lines();
-        assert!(lines[0].starts_with("error: too few replicas"), "{lines:?}");
         assert_eq!(
-            lines[3..],
-            ["hint: or accept fewer replicas with --quorum 1"]
+            few.lines(),
+            [
+                "error: quorum not met: 1 of 2 acknowledgements",
+                "hint: add nodes",
+                "hint: or accept fewer nodes with --quorum 1"
+            ]
         );
     }
 }

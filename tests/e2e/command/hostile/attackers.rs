@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kad_core::protocol::{Request, Response};
+use kad_core::protocol::{Coverage, Request, Response};
 use kad_core::{Contact, Key, Keypair, NetworkId, Parameters, Rules, UnixTime};
 use kad_net::quic::{NodeAddress, QuicConfig, QuicTransport};
 use kad_net::wire::{Codec, Scope};
@@ -80,7 +80,7 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 peer_record: None,
             },
             Request::FindValue(_) => Response::Values {
-                is_partial: false,
+                coverage: Coverage::Full,
                 found: Vec::new(),
                 next: None,
                 closer,
@@ -154,7 +154,7 @@ impl Clients {
         number: u64,
         to: &Contact<NodeAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = quic::client(Some(&key(number)), &format!("nkad/12/{}", network()));
+        let mut config = quic::client(Some(&key(number)), &format!("nkad/13/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::protocol::{Found, Request, Response, StoreEntry};
+use kad_core::protocol::{Coverage, Found, Request, Response, StoreEntry};
 use kad_core::{
     Contact, NetworkId, NodeId, Parameters, Record, Rules, SignedVersion, UnixTime, Verdict,
 };
@@ -42,7 +42,7 @@ const OWNER: u64 = 31;
 
 fn values(found: Vec<Found>, closer: Vec<Contact<NodeAddress>>) -> Bytes {
     encoded(&Response::Values {
-        is_partial: false,
+        coverage: Coverage::Full,
         found,
         next: None,
         closer,
@@ -199,7 +199,7 @@ async fn invalid_answers_are_never_forwarded_and_are_counted() {
         let node = node(&[entry_point(&liar.local())]).await;
         let before = node.diagnostics().stats().await.unwrap().core;
         match soon(node.immutable().get(value(TRUTH).key())).await {
-            Ok(None) | Err(NodeError::Query(_)) => {}
+            Err(NodeError::QuorumNotMet { .. }) => {}
             other => panic!("{name}: {other:?}"),
         }
         let after = node.diagnostics().stats().await.unwrap().core;
@@ -219,7 +219,7 @@ async fn invalid_answers_about_a_signed_record_are_never_forwarded() {
         let node = node(&[entry_point(&liar.local())]).await;
         let before = node.diagnostics().stats().await.unwrap().core;
         match soon(node.signed().get(key(OWNER).node_id(), SALT)).await {
-            Ok(None) | Err(NodeError::Query(_)) => {}
+            Err(NodeError::QuorumNotMet { .. }) => {}
             other => panic!("{name}: {other:?}"),
         }
         let after = node.diagnostics().stats().await.unwrap().core;

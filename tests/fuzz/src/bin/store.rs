@@ -142,7 +142,7 @@ fn is_served(store: &mut Store, record: &Record) -> bool {
         store,
         StoreOp::Get {
             query,
-            for_application: false,
+            operation: None,
         },
         &rules(),
         NOW,

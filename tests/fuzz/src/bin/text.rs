@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use kad_core::{Key, NodeId, PublicKey};
 use kad_node::files::{ErasureCode, Reference};
-use kad_node::unstable::mdns_fuzzing;
 use kad_node::local_store::DenyList;
+use kad_node::unstable::mdns_fuzzing;
 use kad_node::{NodeAddress, Peer};
 
 kad_fuzz::target!(seeds, check);

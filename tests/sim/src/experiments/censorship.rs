@@ -261,7 +261,12 @@ fn false_alarms(world: &mut World, reads: usize) -> f64 {
         let read = Read::First;
         (
             distant_node(world, key, Defence::Default),
-            Command::FindValue { key, kind, read },
+            Command::Get {
+                key,
+                kind,
+                read,
+                quorum: None,
+            },
             (),
         )
     };
@@ -373,12 +378,7 @@ fn put(world: &mut World, records: &[Record], defence: Defence, round: &mut Roun
     let put = |world: &mut World| {
         let record = next.next().expect("one for each put").clone();
         let writer = distant_node(world, record.key(), defence);
-        let command = Command::Store {
-            record,
-            expected: None,
-            republish: false,
-            quorum: usize::MAX,
-        };
+        let command = world.put(record, false);
         (writer, command, ())
     };
     let held_before = held(world);
@@ -399,7 +399,12 @@ fn read(world: &mut World, records: &[Record], defence: Defence, round: &mut Rou
         let read = Read::First;
         (
             distant_node(world, key, defence),
-            Command::FindValue { key, kind, read },
+            Command::Get {
+                key,
+                kind,
+                read,
+                quorum: None,
+            },
             (),
         )
     };

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use kad_core::record::{Content, ReplicaClass, Slot};
-use kad_core::{Command, Config, Duration, Record, outcome};
+use kad_core::{Config, Duration, Record, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::report::{Report, Row, Target};
@@ -152,14 +152,9 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
         let record = Record::with_content(content, &value, expiry, world.rules(), now)
             .expect("a small value");
         let slot = record.slot();
-        let command = Command::Store {
-            record,
-            expected: None,
-            republish: false,
-            quorum: usize::MAX,
-        };
+        let command = world.put(record, false);
         let writer = world.random_server();
-        let _ = world.ask::<outcome::Stored<_>>(writer, command);
+        let _ = world.ask::<outcome::Written<_>>(writer, command);
         slot
     };
     (0..count).map(store).collect()

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use kad_core::record::{Content, Slot};
-use kad_core::{Command, Config, Duration, Record, outcome};
+use kad_core::{Config, Duration, Record, outcome};
 use kad_net::access_link::AccessLink;
 
 use super::{Experiment, Setup, node_bytes};
@@ -120,12 +120,7 @@ fn publish(world: &mut World, publisher: usize) -> Slot {
     let record =
         Record::with_content(content, &value, now + DAY, world.rules(), now).expect("a chunk");
     let slot = record.slot();
-    let command = Command::Store {
-        record,
-        expected: None,
-        republish: true,
-        quorum: usize::MAX,
-    };
-    let _ = world.ask::<outcome::Stored<_>>(publisher, command);
+    let command = world.put(record, true);
+    let _ = world.ask::<outcome::Written<_>>(publisher, command);
     slot
 }

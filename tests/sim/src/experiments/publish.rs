@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kad_core::operation::PutOptions;
 use kad_core::record::Slot;
 use kad_core::{Command, Config, Duration, Key, Kind, Read, outcome};
 
@@ -60,9 +61,9 @@ fn run(setup: &Setup<'_>) -> Report {
     }
     let each = (setup.nodes / 3).clamp(50, 5_000);
     setup.progress.stage("publishing", 4);
-    let mut few = publish(&mut world, each, FEW);
+    let mut few = publish(&mut world, each, PutOptions::default().quorum(FEW));
     setup.progress.done(1);
-    let mut enough = publish(&mut world, each, ENOUGH);
+    let mut enough = publish(&mut world, each, PutOptions::default().quorum(ENOUGH));
     setup.progress.done(2);
     let classic = classic_cost(&mut world, each / 10);
     setup.progress.done(3);
@@ -158,7 +159,7 @@ struct Round {
     slots: Vec<Slot>,
 }
 
-fn publish(world: &mut World, count: usize, enough: usize) -> Round {
+fn publish(world: &mut World, count: usize, options: PutOptions) -> Round {
     let mut round = Round::default();
     let before = world.traffic();
     let expiry = world.now().unix + Duration::from_secs(86_400);
@@ -168,12 +169,12 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
         count,
         PER_SECOND,
         |world| {
-            let (node, command, slot) = random_put(world, expiry, enough);
+            let (node, command, slot) = random_put(world, expiry, options);
             slots.push(slot);
             (node, command, ())
         },
         |_, done| {
-            let succeeded = matches!(done.outcome(), Some(outcome::Stored { holders, .. }) if holders.len() >= enough);
+            let succeeded = done.outcome::<outcome::Written<_>>().is_some();
             round.done.push(if succeeded { 100.0 } else { 0.0 });
             round
                 .took
@@ -224,7 +225,12 @@ fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
             let read = Read::First;
             (
                 world.random_server(),
-                Command::FindValue { key, kind, read },
+                Command::Get {
+                    key,
+                    kind,
+                    read,
+                    quorum: None,
+                },
                 (),
             )
         },

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use kad_core::operation::PutOptions;
 use kad_core::outcome::{self, QueryStats};
 use kad_core::{Command, Config, Duration, Key, Kind, Read};
 
@@ -137,7 +138,8 @@ fn put(world: &mut World, count: usize) -> Vec<Key> {
         count,
         PER_SECOND,
         |world| {
-            let (node, command, slot) = random_put(world, expiry, usize::MAX);
+            let (node, command, slot) =
+                random_put(world, expiry, PutOptions::default().wait_for_all(true));
             keys.push(slot.key);
             (node, command, ())
         },
@@ -166,7 +168,16 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
             };
             let kind = Kind::Immutable;
             let read = Read::First;
-            (reader, Command::FindValue { key, kind, read }, ())
+            (
+                reader,
+                Command::Get {
+                    key,
+                    kind,
+                    read,
+                    quorum: None,
+                },
+                (),
+            )
         },
         |_, done| {
             let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());

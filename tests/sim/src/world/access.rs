@@ -168,7 +168,7 @@ impl World {
 mod tests {
     use std::sync::Arc;
 
-    use kad_core::{Command, Config, Record, outcome};
+    use kad_core::{Config, Record, outcome};
 
     use super::*;
     use crate::{AccessLinks, Growth, Links, Site};
@@ -192,14 +192,9 @@ mod tests {
         let expiry = now + Duration::from_secs(3600);
         let record =
             Record::immutable(&[7; 60_000], expiry, world.rules(), now).expect("it is short");
-        let store = Command::Store {
-            record,
-            expected: None,
-            republish: false,
-            quorum: usize::MAX,
-        };
+        let store = world.put(record, false);
         let (outcome, query_stats) = world.ask(node, store);
-        let Ok(outcome::Stored { holders, .. }) = outcome else {
+        let Ok(outcome::Written { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
         (query_stats.elapsed.as_secs_f64(), holders.len())

@@ -1,5 +1,7 @@
 //! The nodes of a world.
 
+use kad_core::driver::Approval;
+use kad_core::protocol::Coverage;
 use kad_core::record::Slot;
 use kad_core::replication::summary::Fingerprint;
 use kad_core::{Input, Key};
@@ -48,10 +50,13 @@ impl Node {
     pub(super) fn store(&mut self, op: StoreOp, rules: &Rules, unix: UnixTime) -> StoreReply {
         match (&mut self.store, op) {
             (None, StoreOp::Get { .. }) => StoreReply::Found {
-                is_partial: false,
+                coverage: Coverage::Full,
                 found: Vec::new(),
                 next: None,
             },
+            (None, StoreOp::Check { .. }) => {
+                StoreReply::Checked(Approval::Accepted { is_leased: false })
+            }
             (None, StoreOp::Due(_)) => StoreReply::Due(Vec::new()),
             (None, StoreOp::Summarize { segments }) => {
                 StoreReply::Summaries(vec![Fingerprint::default(); segments.len()])

@@ -7,7 +7,7 @@ use futures::future::select_all;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use kad_core::{Key, QueryError};
 use kad_dht::NodeError;
-use kad_dht::unstable::WriteOptions;
+use kad_dht::unstable::PutOptions;
 use tokio::io::AsyncRead;
 
 use super::secrets::check_secret;
@@ -189,7 +189,7 @@ impl<'a> Names<'a> {
             mark(editor)
         });
         edited.await?;
-        let written = Box::pin(self.write_record(&version, WriteOptions::default())).await;
+        let written = Box::pin(self.write_record(&version, PutOptions::default())).await;
         written.map_err(|source| PinError::Unconfirmed {
             file: Box::new(file.into()),
             source,

@@ -7,7 +7,7 @@ use futures::future::ready;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::record::Slot;
 use kad_core::{ErrorChain, Key, Kind, QueryError, UnixTime};
-use kad_dht::unstable::{WriteOptions, with_options};
+use kad_dht::unstable::{PutOptions, with_options};
 use kad_dht::{Change, NodeError};
 use kad_store::{Meta, Store, StoreError};
 
@@ -65,7 +65,14 @@ impl Names<'_> {
         if node.is_member() {
             return Ok(None);
         }
-        match node.signed().get_by_key(self.record_key(name)).await {
+
+        // The write that follows has its own quorum, and detects a newer version.
+        let read = || node.signed().get_by_key(self.record_key(name));
+        let found = match read().await {
+            Err(NodeError::QuorumNotMet { .. }) => read().quorum(1).await,
+            found => found,
+        };
+        match found {
             Ok(Some(Change::Written(record))) => Ok(Some((record.version, file_of(&record.value)))),
             Ok(Some(change)) => Ok(change.version().map(|version| (version, None))),
             Ok(None) | Err(NodeError::Query(QueryError::NoContacts)) => Ok(None),
@@ -101,7 +108,7 @@ impl Names<'_> {
     pub(super) async fn write_record(
         self,
         version: &Version,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<(), NodeError> {
         let node = self.pins.node;
         if node.is_member() {
@@ -131,7 +138,7 @@ impl Names<'_> {
         // versions of the name.
         let version = match self.next_version_number(name, None).await {
             Ok(version) => version,
-            Err(NodeError::Query(_)) => {
+            Err(NodeError::Query(_) | NodeError::QuorumNotMet { .. }) => {
                 let newest = self.versions(name).await?.into_iter().next();
                 let version = newest.and_then(|(_, pin)| pin.version).unwrap_or_default();
                 version.saturating_add(1)
@@ -146,7 +153,9 @@ impl Names<'_> {
         let deleted = node
             .signed()
             .delete(name.salt().as_bytes())
-            .version(version);
+            .version(version)
+            .quorum(1)
+            .wait_for_all();
         if let Err(error) = deleted.await {
             tracing::warn!(%name, error = %ErrorChain(&error), "a removed name could not be deleted at other nodes, and will expire there");
         }
@@ -236,7 +245,7 @@ impl Names<'_> {
             }
             Some((version, other)) if version >= newest.version && other != Some(file) => {}
             Some((version, _)) if version == newest.version && !row.is_unpublished => {}
-            _ => return Ok(self.write_record(&newest, WriteOptions::default()).await?),
+            _ => return Ok(self.write_record(&newest, PutOptions::default()).await?),
         }
         if row.is_unpublished {
             self.set_row(name, Some(NameRow::new(name.clone()))).await?;

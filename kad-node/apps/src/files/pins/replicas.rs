@@ -8,7 +8,7 @@ use std::pin::pin;
 
 use futures::stream::{self, Stream, TryStreamExt as _};
 use kad_core::{ErrorChain, Key, NodeId};
-use kad_dht::unstable::{Check, HolderCount, HolderCounter, WriteOptions};
+use kad_dht::unstable::{Check, HolderCount, HolderCounter, PutOptions};
 use kad_dht::{NetworkKind, NodeError};
 use kad_store::{Meta, StoreError};
 
@@ -282,7 +282,7 @@ impl<'a> Survey<'a> {
     async fn store_again(&self, key: Key) -> Result<HolderCount, NodeError> {
         let node = self.node;
         if let Ok(Some(value)) = ChunkStore::get(node, key).await {
-            let options = WriteOptions::default()
+            let options = PutOptions::default()
                 .ttl(node.files().replica_ttl())
                 .quorum(1)
                 .wait_for_all(true);

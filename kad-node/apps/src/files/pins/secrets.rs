@@ -21,7 +21,9 @@ pub(super) async fn check_secret(
         Err(
             PinError::UnknownName(_)
             | PinError::UnknownSharedName(_)
-            | PinError::Node(NodeError::Query(QueryError::NoContacts)),
+            | PinError::Node(
+                NodeError::Query(QueryError::NoContacts) | NodeError::QuorumNotMet { .. },
+            ),
         ) => {
             return Ok(());
         }

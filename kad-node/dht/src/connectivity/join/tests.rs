@@ -45,6 +45,8 @@ fn fixture_in(
     let (sender, state) = watch::channel(JoinState::Joining);
     let recent_contacts = remembers_contact.then_some(contact);
     let joiner = Joiner {
+        bootstrap_ids: None,
+        needs_peers: Arc::default(),
         environment: Environment::default(),
         transport: admitting_all(transport),
         engine: engine.downgrade(),
@@ -124,6 +126,8 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
     let peers = [&silent, &other].map(|peer| Peer::from(peer.local().address));
     let fixture = fixture(false, false);
     let joiner = Joiner {
+        bootstrap_ids: None,
+        needs_peers: Arc::default(),
         environment: Environment::default(),
         transport: admitting_all(own),
         engine: fixture._engine.downgrade(),

@@ -93,7 +93,6 @@ fn publisher(node: &Node, reachability: watch::Receiver<Reachability>) -> PeerRe
         reachability,
         join,
         engine,
-        quorum: 1,
         min_interval: Duration::from_millis(20),
     }
 }

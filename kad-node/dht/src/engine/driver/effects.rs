@@ -8,8 +8,8 @@ use futures::FutureExt as _;
 use kad_core::driver::Origin;
 use kad_core::protocol::{Failure, Request, Response};
 use kad_core::{
-    Contact, Event, Input, Now, Output, QueryId, Record, ReplyId, RequestId, StoreId, StoreOp,
-    StoreReply, UnixTime, Verdict,
+    Contact, Event, Input, Now, Output, Record, ReplyId, RequestId, StoreId, StoreOp, StoreReply,
+    UnixTime, Verdict,
 };
 use kad_net::quic::NodeAddress;
 use kad_net::{Reply as _, Transport};
@@ -28,8 +28,7 @@ const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Driver {
-    /// `started` is the query whose start has caused the outputs.
-    pub(super) fn drain(&mut self, now: Now, started: Option<QueryId>) {
+    pub(super) fn drain(&mut self, now: Now) {
         while let Some(output) = self.outbox.pop() {
             match output {
                 Output::Request { id, to, request } => self.request(id, to, request),
@@ -39,7 +38,7 @@ impl Driver {
                     }
                 }
                 Output::Response { reply_to, response } => self.respond(reply_to, response),
-                Output::Store { id, op } => self.store(now, id, op, started),
+                Output::Store { id, op } => self.store(now, id, op),
                 Output::Event(event) => self.emit(event),
                 Output::Deadline(at) => self.deadline = self.parts.clock.at(at),
             }
@@ -97,7 +96,7 @@ impl Driver {
         });
     }
 
-    fn store(&mut self, now: Now, id: StoreId, op: StoreOp, started: Option<QueryId>) {
+    fn store(&mut self, now: Now, id: StoreId, op: StoreOp) {
         let reader = &self.parts.reader;
         let storage = &self.parts.storage;
         // Set if the answer is known without the store, and if the store's queue is full.
@@ -108,7 +107,7 @@ impl Driver {
             StoreOp::Get { query, .. } if !reader.may_hold(query.key) => Some(StoreReply::Found {
                 found: Vec::new(),
                 next: None,
-                is_partial: reader.has_overflow(query.key, query.kind, now.unix),
+                coverage: reader.coverage(query.key, query.kind, now.unix),
             }),
             // The state machine asks for these two each minute, which must not wake the store.
             StoreOp::Due(_) if storage.stats().leased_bytes == 0 => {
@@ -137,8 +136,10 @@ impl Driver {
                 let is_queued = storage.expire(now, limit, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
+            StoreOp::Check { record, purpose } => return self.check(id, record, purpose),
+            StoreOp::EndLease { slot } => return self.end_lease(id, slot),
             op => {
-                self.read(id, op, now.unix, started);
+                self.read(id, op, now.unix);
                 None
             }
         };

@@ -64,7 +64,7 @@ impl Driver {
     ) {
         let is_value = matches!(
             command,
-            Command::FindValue {
+            Command::Get {
                 kind: Kind::Immutable,
                 read: Read::First | Read::Large,
                 ..
@@ -83,11 +83,15 @@ impl Driver {
         );
     }
 
-    fn run_query(&mut self, command: Command<NodeAddress>, query: Query) {
+    fn run_query(&mut self, mut command: Command<NodeAddress>, query: Query) {
+        if let Command::Put { writer, .. } | Command::PutMany { writer, .. } = &mut command {
+            writer.clock = Some(self.parts.rpc.environment.wall_clock());
+        }
+
         let now = self.parts.clock.now();
         let id = self.parts.machine.query(now, command, &mut self.outbox);
         self.queries.insert(id, query);
-        self.drain(now, Some(id));
+        self.drain(now);
     }
 
     /// Passes the last event of a query to its caller, unless the query has to be repeated.
@@ -103,8 +107,6 @@ impl Driver {
             && query.slow_read.is_some()
             && let Some(command) = query.repeatable.take()
         {
-            // The remaining outputs do not belong to the repeated query.
-            self.drain(self.parts.clock.now(), None);
             return self.run_query(command, query);
         }
         let answer = match query.read_error {
@@ -159,17 +161,13 @@ impl Driver {
         self.feed(Input::Store { id, reply });
     }
 
-    /// Answers an operation that only reads. `started` is the query whose start has caused the
-    /// operation.
-    pub(super) fn read(
-        &mut self,
-        id: StoreId,
-        op: StoreOp,
-        now: UnixTime,
-        started: Option<QueryId>,
-    ) {
-        let started = started.filter(|_| matches!(op, StoreOp::Get { .. }));
-        let query = started.and_then(|id| self.queries.get_mut(&id));
+    /// Answers an operation that only reads.
+    pub(super) fn read(&mut self, id: StoreId, op: StoreOp, now: UnixTime) {
+        let operation = match op {
+            StoreOp::Get { operation, .. } => operation,
+            _ => None,
+        };
+        let query = operation.and_then(|id| self.queries.get_mut(&id));
         let is_repeatable = query
             .as_ref()
             .is_some_and(|query| query.repeatable.is_some());
@@ -180,7 +178,7 @@ impl Driver {
             let done = |ended: Result<Result<StoreReply, NodeError>, JoinError>| {
                 let result =
                     ended.unwrap_or_else(|error| Err(NodeError::Panicked(error.to_string())));
-                match (result, started) {
+                match (result, operation) {
                     (Err(error), Some(query)) => Completion::FailedRead(query, id, error),
                     (result, _) => Completion::Input(Input::Store {
                         id,
@@ -188,7 +186,7 @@ impl Driver {
                     }),
                 }
             };
-            let completion = match started {
+            let completion = match operation {
                 Some(query) if is_repeatable => match timeout(SLOW_READ, &mut reading).await {
                     Ok(ended) => done(ended),
                     Err(_) => Completion::SlowRead(query, id, reading),
@@ -216,7 +214,7 @@ impl Driver {
         let for_application = matches!(
             op,
             StoreOp::Get {
-                for_application: true,
+                operation: Some(_),
                 ..
             }
         );

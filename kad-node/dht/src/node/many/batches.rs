@@ -1,10 +1,9 @@
 //! Grouping of records that are stored with one lookup.
 
-use kad_core::Record;
 use kad_core::driver::MAX_BULK;
 use kad_core::replication::summary::Prefix;
 
-use super::Numbered;
+use super::Item;
 
 /// Bytes of records in one batch. The caller is notified of each batch when it is stored: every 1.4
 /// seconds over an uplink of 6 Mbit/s.
@@ -12,26 +11,26 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Sorts records by key, and starts a new batch at each region boundary and where the limits of a
 /// query are reached.
-pub(super) fn batches(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>> {
-    records.sort_by_key(|(_, record)| record.key());
-    let region = |record: &Record| Prefix::new(record.key().to_limbs()[0], bits);
-    let mut batches: Vec<Vec<Numbered>> = Vec::new();
+pub(super) fn batches(mut records: Vec<Item>, bits: u8) -> Vec<Vec<Item>> {
+    records.sort_by_key(|record| record.key);
+    let region = |record: &Item| Prefix::new(record.key.to_limbs()[0], bits);
+    let mut batches: Vec<Vec<Item>> = Vec::new();
     let mut current = None;
     let mut bytes = 0;
-    for (position, record) in records {
-        bytes += record.as_bytes().len();
+    for record in records {
+        bytes += record.bytes();
         match batches.last_mut() {
             Some(batch)
                 if current == Some(region(&record))
                     && batch.len() < MAX_BULK
                     && bytes <= MAX_BATCH_BYTES =>
             {
-                batch.push((position, record));
+                batch.push(record);
             }
             _ => {
                 current = Some(region(&record));
-                bytes = record.as_bytes().len();
-                batches.push(vec![(position, record)]);
+                bytes = record.bytes();
+                batches.push(vec![record]);
             }
         }
     }
@@ -40,18 +39,19 @@ pub(super) fn batches(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>
 
 #[cfg(test)]
 mod tests {
-    use kad_core::{NetworkId, Parameters, Rules, UnixTime};
+    use kad_core::operation::Draft;
     use proptest::prelude::*;
 
     use super::*;
 
-    fn record(number: u64, bytes: usize) -> Numbered {
-        let parameters = Parameters::default();
-        let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
-        let now = UnixTime::system();
-        let end = now + std::time::Duration::from_secs(100);
+    fn record(number: u64, bytes: usize) -> Item {
         let value = [&number.to_be_bytes()[..], &vec![0; bytes]].concat();
-        (number, Record::immutable(&value, end, &rules, now).unwrap())
+        let draft = Draft::Immutable(value.into());
+        Item {
+            position: number,
+            key: draft.slot().key,
+            draft,
+        }
     }
 
     proptest! {
@@ -63,20 +63,20 @@ mod tests {
         ) {
             let records: Vec<_> = sizes.iter().zip(0..).map(|(size, number)| record(number, *size)).collect();
             let cut = batches(records, bits);
-            let mut seen: Vec<u64> = cut.iter().flatten().map(|(position, _)| *position).collect();
+            let mut seen: Vec<u64> = cut.iter().flatten().map(|record| record.position).collect();
             seen.sort_unstable();
             prop_assert_eq!(seen, (0..sizes.len() as u64).collect::<Vec<_>>());
-            let region = |record: &Record| Prefix::new(record.key().to_limbs()[0], bits);
-            let bytes = |batch: &[Numbered]| -> usize { batch.iter().map(|(_, record)| record.as_bytes().len()).sum() };
+            let region = |record: &Item| Prefix::new(record.key.to_limbs()[0], bits);
+            let bytes = |batch: &[Item]| -> usize { batch.iter().map(Item::bytes).sum() };
             for batch in &cut {
                 prop_assert!(!batch.is_empty() && batch.len() <= MAX_BULK);
                 prop_assert!(bytes(batch) <= MAX_BATCH_BYTES);
-                prop_assert!(batch.iter().all(|(_, record)| region(record) == region(&batch[0].1)));
+                prop_assert!(batch.iter().all(|record| region(record) == region(&batch[0])));
             }
             for pair in cut.windows(2) {
-                let next = &pair[1][0].1;
-                let is_full = pair[0].len() == MAX_BULK || bytes(&pair[0]) + next.as_bytes().len() > MAX_BATCH_BYTES;
-                prop_assert!(is_full || region(&pair[0][0].1) != region(next), "the batch could have been longer");
+                let next = &pair[1][0];
+                let is_full = pair[0].len() == MAX_BULK || bytes(&pair[0]) + next.bytes() > MAX_BATCH_BYTES;
+                prop_assert!(is_full || region(&pair[0][0]) != region(next), "the batch could have been longer");
             }
         }
     }

@@ -1,40 +1,24 @@
 //! The description of a write of any kind, and the two functions through which all writes pass.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use kad_core::record::{Content, chosen_key, immutable_key};
+use kad_core::operation::Draft;
+use kad_core::record::chosen_key;
 use kad_core::{Key, Keypair, Record, RecordError, RecordTypeId};
 
 use crate::NodeError;
-use crate::node::announcer::Announcer;
-use crate::node::{BatchReport, KeyOutcome, Node, Stored, WriteOptions};
+use crate::node::{BatchReport, KeyOutcome, Node, PutOptions, Stored};
 
-/// One record to write. A `value` or a `payload` of `None` deletes the record.
+/// One record to write.
 pub(super) enum Write {
-    Immutable {
-        value: Bytes,
-    },
-    Pair {
-        key: Bytes,
-        value: Option<Bytes>,
-    },
-    Signed {
-        owner: Keypair,
-        salt: Bytes,
-        value: Option<Bytes>,
-        version: Option<u64>,
-        expected: Option<u64>,
-    },
-    Provider {
-        provider: Keypair,
-        key: Key,
-        payload: Option<Bytes>,
-    },
+    Draft(Draft),
+    /// The check of its type runs on the task of the caller, as it may be slow.
     Typed {
         id: RecordTypeId,
         key: Bytes,
         value: Bytes,
     },
-    Record(Record),
 }
 
 /// Many records of one kind to write. A `payload` of `None` withdraws the announcements.
@@ -43,7 +27,7 @@ pub(super) enum WriteMany<'a> {
         values: Items<'a, Bytes>,
     },
     Provider {
-        provider: Box<Keypair>,
+        provider: Arc<Keypair>,
         keys: Items<'a, Key>,
         payload: Option<Bytes>,
     },
@@ -76,90 +60,66 @@ impl Node {
     pub(super) async fn write(
         &self,
         what: Write,
-        options: WriteOptions,
+        options: PutOptions,
     ) -> Result<Stored, NodeError> {
-        match what {
-            Write::Immutable { value } => {
-                let record = self.immutable_record(&value, options)?;
-                self.store(record, options).await
-            }
-            Write::Pair { key, value } => self.kv().write(&key, value.as_deref(), options).await,
-            Write::Signed {
-                owner,
-                salt,
-                value,
-                version,
-                expected,
-            } => {
-                self.write_signed(&owner, &salt, value.as_deref(), version, expected, options)
-                    .await
-            }
-            Write::Provider {
-                provider,
-                key,
-                payload,
-            } => {
-                let (announcer, options) = self.announcer(&provider, payload, options).await;
-                announcer.announce(key, options).await
-            }
-            Write::Typed { id, key, value } => {
-                let record = Record::typed(id, &key, &value, self.rules(), self.now())?;
-                self.store(record, options).await
-            }
-            Write::Record(record) => self.store(record, options).await,
+        let mut draft = match what {
+            Write::Draft(draft) => draft,
+            Write::Typed { id, key, value } => self.typed_draft(id, &key, &value)?,
+        };
+        if let Draft::Provider {
+            provider,
+            payload: Some(payload),
+            ..
+        } = &mut draft
+        {
+            *payload = self.announced_payload(provider, payload).await;
         }
+        self.put_draft(draft, options).await
     }
 
     /// Writes many records, and calls `done` once for each record.
     pub(super) async fn write_many(
         &self,
         what: WriteMany<'_>,
-        options: WriteOptions,
+        options: PutOptions,
         done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
-        let records = match what {
-            WriteMany::Immutable { values } => Items::new(values.map(move |value| {
-                let key = immutable_key(Content::PLAIN, &value);
-                (key, self.immutable_record(&value, options))
-            })),
-            WriteMany::Typed { id, records } => Items::new(records.map(move |(key, value)| {
-                let record = Record::typed(id, &key, &value, self.rules(), self.now());
-                (chosen_key(&key), record)
-            })),
-            WriteMany::Provider {
-                provider,
-                keys,
-                payload,
-            } => {
-                let (announcer, options) = self.announcer(&provider, payload, options).await;
-                return announcer.announce_many(keys, options, done).await;
-            }
-        };
-        self.store_many(records, options, done).await
+        let drafts =
+            match what {
+                WriteMany::Immutable { values } => Items::new(values.map(|value| {
+                    let draft = Draft::Immutable(value);
+                    (draft.slot().key, Ok(draft))
+                })),
+                WriteMany::Typed { id, records } => Items::new(records.map(move |(key, value)| {
+                    (chosen_key(&key), self.typed_draft(id, &key, &value))
+                })),
+                WriteMany::Provider {
+                    provider,
+                    keys,
+                    mut payload,
+                } => {
+                    if let Some(payload) = &mut payload {
+                        *payload = self.announced_payload(&provider, payload).await;
+                    }
+                    Items::new(keys.map(move |key| {
+                        let draft = Draft::Provider {
+                            provider: provider.clone(),
+                            key,
+                            payload: payload.clone(),
+                        };
+                        (key, Ok(draft))
+                    }))
+                }
+            };
+        self.put_drafts(drafts, options, done).await
     }
 
-    fn immutable_record(&self, value: &[u8], options: WriteOptions) -> Result<Record, RecordError> {
-        let now = self.now();
-        Record::immutable(value, now + options.ttl_or_default(), self.rules(), now)
-    }
-
-    /// The signer of announcements or withdrawals, and the options of their writes.
-    async fn announcer<'a>(
-        &'a self,
-        provider: &'a Keypair,
-        payload: Option<Bytes>,
-        options: WriteOptions,
-    ) -> (Announcer<'a>, WriteOptions) {
-        let Some(payload) = payload else {
-            // Lease the withdrawal, so that it replaces a leased announcement, which would be
-            // republished otherwise.
-            return (
-                Announcer::withdrawing(self, provider),
-                options.republish(true),
-            );
-        };
-
-        let ttl = options.ttl_or_default();
-        (Announcer::new(self, provider, &payload, ttl).await, options)
+    fn typed_draft(
+        &self,
+        id: RecordTypeId,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<Draft, RecordError> {
+        Record::typed(id, key, value, self.rules(), self.now()).map(Draft::Record)
     }
 }

@@ -16,7 +16,9 @@ use crate::{Node, NodeError};
 /// then await or spawn it. Holders of older versions are repaired.
 ///
 /// # Errors
-/// [`NodeError::Query`] if no node is known or none has answered; [`NodeError::Record`] for an
+/// [`NodeError::QuorumNotMet`] if the read has found nothing, and too few nodes have answered to
+/// confirm that; [`NodeError::Query`] if no node is known or none has answered;
+/// [`NodeError::Record`] for an
 /// invalid key, or a kind that this node lacks; [`NodeError::Denied`] or [`NodeError::Undecided`]
 /// from the deny list or the validator of this node.
 ///

@@ -1,5 +1,6 @@
 //! The operations on immutable values.
 
+use kad_core::operation::Draft;
 use kad_core::{Key, Read};
 
 use super::dispatch::{Items, Write, WriteMany};
@@ -27,7 +28,7 @@ impl ImmutableValues<'_> {
     /// Stores a value of at most 256 KiB. [`Stored::key`](crate::Stored::key) is its hash.
     pub fn put(self, value: impl AsRef<[u8]>) -> Put<Immutable> {
         let value = to_bytes(value);
-        Put::new(self.node, Write::Immutable { value })
+        Put::new(self.node, Write::Draft(Draft::Immutable(value)))
     }
 
     /// Reads the value with this hash; `None` if none of the closest nodes has it.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::dispatch::{Items, WriteMany};
 use super::kind::{Announcement, HasLease, HasOwner, HasTtl};
 use super::lazy::Lazy;
 use super::to_bytes;
-use crate::node::{BatchReport, KeyOutcome, WriteOptions};
+use crate::node::{BatchReport, KeyOutcome, PutOptions};
 use crate::{Node, NodeError, Stored, Value};
 
 type Batch<'a> = BoxFuture<'a, Result<BatchReport, NodeError>>;
@@ -24,13 +25,14 @@ type OnOutcome<'a, T> = Box<dyn FnMut(KeyOutcome<T>) + Send + 'a>;
 /// The write of many records of the [kind](super::kind) `K`, with far fewer requests than single
 /// writes take. It can be spawned unless its input or its callback borrows data.
 ///
-/// The failure of one record does not stop the write: check [`BatchReport::failed`], or use
-/// [`on_outcome`](Self::on_outcome). At most 16,384 records or 32 MiB are taken from the input at a
-/// time, and all their holders are awaited.
+/// The failure of one record does not stop the write. At most 16,384 records or 32 MiB are taken
+/// from the input at a time, and all their holders are awaited.
 ///
 /// # Errors
-/// [`NodeError::TtlTooShort`], before anything is stored. [`NodeError::Stopped`]; records without
-/// an outcome may have been stored.
+/// The error of the first record that has failed, once all records were tried. With
+/// [`on_outcome`](Self::on_outcome), the callback gets these errors instead.
+///
+/// [`NodeError::Stopped`]; records without an outcome may have been stored.
 ///
 /// # Panics
 /// Setting an option after the first poll panics.
@@ -46,8 +48,21 @@ pub struct PutMany<'a, K> {
 
 struct Arguments<'a> {
     what: WriteMany<'a>,
-    options: WriteOptions,
-    done: OnOutcome<'a, Stored>,
+    options: PutOptions,
+    done: Option<OnOutcome<'a, Stored>>,
+}
+
+impl Arguments<'_> {
+    async fn run(mut self, node: Node) -> Result<BatchReport, NodeError> {
+        let mut first_error = None;
+        let done = |one: KeyOutcome<Stored>| match &mut self.done {
+            Some(done) => done(one),
+            None if first_error.is_none() => first_error = one.outcome.err(),
+            None => {}
+        };
+        let report = node.write_many(self.what, self.options, done).await?;
+        first_error.map_or(Ok(report), Err)
+    }
 }
 
 impl<'a, K> PutMany<'a, K> {
@@ -55,13 +70,10 @@ impl<'a, K> PutMany<'a, K> {
         let node = node.clone();
         let arguments = Arguments {
             what,
-            options: WriteOptions::default(),
-            done: Box::new(drop),
+            options: PutOptions::default(),
+            done: None,
         };
-        let start = |mut write: Arguments<'a>| {
-            let done = move |outcome| (write.done)(outcome);
-            async move { node.write_many(write.what, write.options, done).await }.boxed()
-        };
+        let start = |write: Arguments<'a>| write.run(node).boxed();
         Self {
             write: Lazy::new(arguments, start),
             kind: PhantomData,
@@ -71,7 +83,7 @@ impl<'a, K> PutMany<'a, K> {
     /// Calls `done` with the outcome of each record, in no particular order. It must not block.
     /// [`Stored::stats`] covers the whole query that has stored the record.
     pub fn on_outcome(mut self, done: impl FnMut(KeyOutcome<Stored>) + Send + 'a) -> Self {
-        self.write.arguments().done = Box::new(done);
+        self.write.arguments().done = Some(Box::new(done));
         self
     }
 
@@ -105,7 +117,7 @@ impl<'a, K> PutMany<'a, K> {
         K: HasOwner,
     {
         if let WriteMany::Provider { provider, .. } = &mut self.write.arguments().what {
-            **provider = keypair.clone();
+            *provider = Arc::new(keypair.clone());
         }
         self
     }

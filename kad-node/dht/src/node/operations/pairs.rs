@@ -1,6 +1,7 @@
 //! The operations on key-value pairs.
 
 use kad_core::Kind;
+use kad_core::operation::Draft;
 use kad_core::record::Slot;
 
 use super::dispatch::Write;
@@ -49,7 +50,14 @@ impl Node {
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put<KeyValue> {
         let key = to_bytes(key);
         let value = Some(to_bytes(value));
-        Put::new(self, Write::Pair { key, value })
+        Put::new(
+            self,
+            Write::Draft(Draft::Pair {
+                writer: self.inner.keypair.clone(),
+                key,
+                value,
+            }),
+        )
     }
 
     /// Reads the newest value of a key; `None` if there is none, or if it was deleted or has
@@ -57,7 +65,7 @@ impl Node {
     pub fn get(&self, key: impl AsRef<[u8]>) -> Get<KeyValue, Option<Pair>> {
         let key = to_bytes(key);
         Get::new(self, async move |node, options| {
-            node.kv().read(&key, options.quorum).await
+            node.read_pair(&key, options.quorum).await
         })
     }
 
@@ -65,7 +73,14 @@ impl Node {
     /// [`Stored::previous`](crate::Stored::previous) says whether there was a value.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Put<Deletion<KeyValue>> {
         let key = to_bytes(key);
-        Put::new(self, Write::Pair { key, value: None })
+        Put::new(
+            self,
+            Write::Draft(Draft::Pair {
+                writer: self.inner.keypair.clone(),
+                key,
+                value: None,
+            }),
+        )
     }
 
     /// Reports the current value of a key, and then each new value, deletion and expiry.

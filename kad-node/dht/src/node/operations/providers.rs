@@ -1,6 +1,7 @@
 //! The operations on provider announcements.
 
 use bytes::Bytes;
+use kad_core::operation::Draft;
 use kad_core::{Key, Listing};
 
 use super::dispatch::{Items, Write, WriteMany};
@@ -80,17 +81,17 @@ impl Providers<'_> {
     }
 
     fn write<K>(self, key: Key, payload: Option<Bytes>) -> Put<K> {
-        let what = Write::Provider {
-            provider: self.node.keypair().clone(),
+        let what = Write::Draft(Draft::Provider {
+            provider: self.node.inner.keypair.clone(),
             key,
             payload,
-        };
+        });
         Put::new(self.node, what)
     }
 
     fn write_many<K>(self, keys: Items<'_, Key>, payload: Option<Bytes>) -> PutMany<'_, K> {
         let what = WriteMany::Provider {
-            provider: Box::new(self.node.keypair().clone()),
+            provider: self.node.inner.keypair.clone(),
             keys,
             payload,
         };

@@ -3,18 +3,20 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use kad_core::operation::Draft;
 use kad_core::{Keypair, Record};
 
 use super::dispatch::Write;
 use super::kind::{Announcement, HasLease, HasOwner, HasTtl, HasVersion, Prebuilt};
 use super::lazy::Lazy;
 use super::to_bytes;
-use crate::node::WriteOptions;
+use crate::node::PutOptions;
 use crate::{Node, NodeError, Stored};
 
 /// The write or the deletion of one record of the [kind](super::kind) `K`. Set its options, and
@@ -23,12 +25,12 @@ use crate::{Node, NodeError, Stored};
 /// # Errors
 /// [`NodeError::Unconfirmed`] if the write has failed after the record was sent: it has too few
 /// replicas, or has met a concurrent version. Its value may still spread. An immutable value has
-/// no versions, and fails with the plain reason, such as [`NodeError::TooFewReplicas`].
+/// no versions, and fails with the plain reason, such as [`NodeError::QuorumNotMet`].
 ///
 /// After any other error nothing was written: [`NodeError::Record`] for a key, a value or a TTL
 /// that is too long; [`NodeError::Denied`] or [`NodeError::Undecided`] from the deny list or the
-/// validator of this node; [`NodeError::Conflict`], [`NodeError::RateLimited`] or
-/// [`NodeError::Query`].
+/// validator of this node; [`NodeError::Conflict`], [`NodeError::RateLimited`],
+/// [`NodeError::Query`], or [`NodeError::QuorumNotMet`] from the read that precedes the write.
 ///
 /// # Panics
 /// Setting an option after the first poll panics.
@@ -43,21 +45,21 @@ pub struct Put<K> {
 
 struct Arguments {
     what: Write,
-    options: WriteOptions,
+    options: PutOptions,
 }
 
 impl Node {
     /// Stores a complete record of any kind, for example a record that another program has signed.
     /// The record has its own expiry.
     pub fn put_record(&self, record: Record) -> Put<Prebuilt> {
-        Put::new(self, Write::Record(record))
+        Put::new(self, Write::Draft(record.into()))
     }
 }
 
 impl<K> Put<K> {
     pub(super) fn new(node: &Node, what: Write) -> Self {
         let node = node.clone();
-        let options = WriteOptions::default();
+        let options = PutOptions::default();
         let start =
             |Arguments { what, options }| async move { node.write(what, options).await }.boxed();
         Self {
@@ -66,8 +68,9 @@ impl<K> Put<K> {
         }
     }
 
-    /// Sets the number of nodes that must acknowledge the write. Default: a majority of the
-    /// [replica set](crate::ReplicaCount::replication_factor).
+    /// Sets the number of acknowledgements after which the write returns, and without which it
+    /// fails. With 1, a node that is cut off writes to its own store. Default: the [quorum
+    /// rule](kad_core::quorum), which needs at least a majority of the replica set.
     pub fn quorum(mut self, quorum: impl Into<Option<usize>>) -> Self {
         self.options().quorum = quorum.into();
         self
@@ -120,10 +123,14 @@ impl<K> Put<K> {
     where
         K: HasOwner,
     {
-        match self.what() {
-            Write::Signed { owner, .. } => owner.clone_from(keypair),
-            Write::Provider { provider, .. } => provider.clone_from(keypair),
-            _ => {}
+        if let Write::Draft(
+            Draft::Signed { owner, .. }
+            | Draft::Provider {
+                provider: owner, ..
+            },
+        ) = self.what()
+        {
+            *owner = Arc::new(keypair.clone());
         }
         self
     }
@@ -134,7 +141,7 @@ impl<K> Put<K> {
     where
         K: HasVersion,
     {
-        if let Write::Signed { version, .. } = self.what() {
+        if let Write::Draft(Draft::Signed { version, .. }) = self.what() {
             *version = number.into();
         }
         self
@@ -143,20 +150,18 @@ impl<K> Put<K> {
     /// Writes only if this is the newest version; 0 if there is none, or if it has expired. A
     /// deletion is a version too.
     ///
-    /// The write succeeds if three quarters of the closest nodes that answered have stored it, and
-    /// none of them reports a concurrent version afterwards. This detects a concurrent writer, but
+    /// The write succeeds if a majority of the replica set has stored it, and no holder
+    /// reports a concurrent version afterwards. This detects a concurrent writer, but
     /// elects no winner: after a [`NodeError::Conflict`], read again.
     pub fn expected(mut self, version: impl Into<Option<u64>>) -> Self
     where
         K: HasVersion,
     {
-        if let Write::Signed { expected, .. } = self.what() {
-            *expected = version.into();
-        }
+        self.options().expected = version.into();
         self
     }
 
-    pub(crate) fn options(&mut self) -> &mut WriteOptions {
+    pub(crate) fn options(&mut self) -> &mut PutOptions {
         &mut self.write.arguments().options
     }
 
@@ -168,7 +173,7 @@ impl<K> Put<K> {
 impl Put<Announcement> {
     /// Adds at most 1 KiB of the application's data to the announcement. Default: empty.
     pub fn payload(mut self, bytes: impl AsRef<[u8]>) -> Self {
-        if let Write::Provider { payload, .. } = self.what() {
+        if let Write::Draft(Draft::Provider { payload, .. }) = self.what() {
             *payload = Some(to_bytes(bytes));
         }
         self

@@ -3,6 +3,7 @@
 use std::convert::identity;
 
 use bytes::Bytes;
+use kad_core::operation::Draft;
 use kad_core::record::{Slot, signed_key};
 use kad_core::{Key, Kind, NodeId};
 
@@ -80,13 +81,12 @@ impl SignedRecords<'_> {
     }
 
     fn write<K>(self, salt: Bytes, value: Option<Bytes>) -> Put<K> {
-        let what = Write::Signed {
-            owner: self.node.keypair().clone(),
+        let what = Write::Draft(Draft::Signed {
+            owner: self.node.inner.keypair.clone(),
             salt,
             value,
             version: None,
-            expected: None,
-        };
+        });
         Put::new(self.node, what)
     }
 }

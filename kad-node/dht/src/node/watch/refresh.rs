@@ -9,8 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::limits::Source;
-use kad_core::record::Slot;
-use kad_core::{Contact, Event, Key, Kind, NodeId, Read};
+use kad_core::{Contact, Event, Key, Kind, NetworkKind, NodeId, QueryError, Read};
 use kad_net::quic::NodeAddress;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
@@ -201,38 +200,25 @@ impl Refresher {
     /// Asks all holders, as a write in progress may have reached only those with the subscriptions.
     async fn read(&self) -> Result<(), NodeError> {
         let kind = self.view.borrow().kind;
-        let (records, read, is_complete) = if kind.has_subkeys() {
-            let read = match kind {
-                Kind::Provider => Read::Providers(usize::MAX),
-                _ => Read::Quorum(usize::MAX),
-            };
-            let (found, stats) = self.node.find_or_alone(self.key, kind, read).await?;
-            let read = (found.holders.len(), stats);
-            (
-                [found.records, found.withdrawals].concat(),
-                read,
-                found.is_complete,
-            )
-        } else {
-            let newest = self
-                .node
-                .newest_or_alone(Slot::new(self.key, kind), usize::MAX)
-                .await?;
-            (
-                Vec::from_iter(newest.record),
-                (newest.holders, newest.stats),
-                true,
-            )
+        let read = match kind {
+            Kind::Provider => Read::Providers(usize::MAX),
+            _ => Read::All,
         };
+        let (found, stats) = self.node.find(self.key, kind, read, None).await?;
+        let failure = found
+            .shortfall
+            .map(QueryError::QuorumNotMet)
+            .map(NodeError::from);
+
         self.view.send_modify(|view| {
-            view.read = Some(read);
-            view.failure = None;
-            view.is_complete = is_complete;
-            for record in &records {
+            view.read = Some((found.holders.len(), stats));
+            view.failure.clone_from(&failure);
+            view.is_complete = found.is_complete || !kind.has_subkeys();
+            for record in found.records.iter().chain(&found.withdrawals) {
                 view.merge(record, None, self.node.now());
             }
         });
-        Ok(())
+        failure.map_or(Ok(()), Err)
     }
 
     /// Whether each storing node holds each signed record.
@@ -265,6 +251,9 @@ impl Refresher {
     /// or joins again, or a missing holder may have appeared.
     async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<NodeAddress>>) {
         let lacks_holders = self.remote.len() < self.wanted_remote() && self.is_network_small();
+        // The loss of any machine may leave a small cluster without a quorum.
+        let is_each_a_voter =
+            self.is_network_small() && self.node.network_kind() == NetworkKind::Cluster;
         let holders = Vec::from_iter(self.remote.iter().map(|remote| remote.holder));
         let subscriptions = self.remote.iter_mut().chain(&mut self.local);
         let mut ended: FuturesUnordered<_> = subscriptions.map(Subscription::ended).collect();
@@ -276,7 +265,7 @@ impl Refresher {
                 }
                 event = events.recv() => match event {
                     Ok(Event::Joined { .. } | Event::Isolated) => return,
-                    Ok(Event::ContactRemoved(id)) if holders.contains(&id) => return,
+                    Ok(Event::ContactRemoved(id)) if is_each_a_voter || holders.contains(&id) => return,
                     Ok(Event::ContactAdded(_)) | Err(_) if lacks_holders => return,
                     // The channel stays open while this task has the node.
                     _ => {}

@@ -1,4 +1,5 @@
 use kad_core::driver::DueRecord;
+use kad_core::protocol::Coverage;
 use kad_core::{Duration, Keypair, NetworkId, Parameters, Rules, SignedVersion, UnixTime};
 
 use super::*;
@@ -81,7 +82,7 @@ async fn refused_records_are_removed_from_responses() {
     let denied = record_at(3, 1, b"x");
     let all = [&fine, &long, &denied];
     let values = Response::Values {
-        is_partial: false,
+        coverage: Coverage::Full,
         found: all.into_iter().cloned().map(Found::Record).collect(),
         next: None,
         closer: Vec::new(),
@@ -121,7 +122,7 @@ fn denied_records_still_in_the_store_are_neither_returned_nor_published() {
     let policy = policy(&format!("key {}", denied.key()));
     let records = vec![fine.clone(), denied.clone()];
     let found = StoreReply::Found {
-        is_partial: false,
+        coverage: Coverage::Full,
         found: records.iter().cloned().map(Found::Record).collect(),
         next: None,
     };
@@ -151,10 +152,10 @@ async fn a_panic_and_a_timeout_postpone_a_record_which_is_fetched_again() {
     let mut postponed = policy.postponed();
     for value in [&b"later"[..], b"panic", b"hang"] {
         let record = record_at(1, 1, value);
-        assert!(matches!(
-            policy.check_write(&record).await,
-            Err(NodeError::Undecided)
-        ));
+        assert_eq!(
+            policy.decide(&record, RecordOrigin::Application).await,
+            Decision::Later
+        );
         assert!(!postponed.has_changed().unwrap());
 
         let records = vec![record.clone(); 64];

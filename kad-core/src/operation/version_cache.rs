@@ -5,11 +5,10 @@
 //! remembers the newest version until it expires. A writer lets no version expire before its
 //! predecessors.
 
-use std::collections::HashMap;
+use alloc::collections::BTreeMap;
 
-use kad_core::record::{Slot, precedence};
-use kad_core::{Duration, Record, UnixTime};
-use tokio::time::Instant;
+use crate::record::{Slot, precedence};
+use crate::{Duration, Instant, Record, UnixTime};
 
 /// Records of which a node remembers the newest version. The least recently used one is
 /// dropped first.
@@ -25,7 +24,7 @@ const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 /// A cache of the newest versions.
 #[derive(Debug, Default)]
 pub(crate) struct VersionCache {
-    records: HashMap<Slot, Entry>,
+    records: BTreeMap<Slot, Entry>,
     bytes: usize,
     /// Counts uses, to find the least recently used record.
     uses: u64,
@@ -57,6 +56,13 @@ impl VersionCache {
         let newest = versions.max_by(|one, other| precedence(one.as_raw(), other.as_raw()))?;
         self.insert(slot, newest.clone(), repaired);
         Some(newest)
+    }
+
+    /// Remembers a signed record or a key-value pair, unless a newer version is known.
+    pub(crate) fn observe(&mut self, record: Record, now: UnixTime) {
+        if record.kind().has_one_version() {
+            self.newest(record.slot(), Some(record), now);
+        }
     }
 
     /// Whether the newest version may be stored again now. The limit matters if holders refuse it
@@ -106,9 +112,12 @@ impl VersionCache {
 
 #[cfg(test)]
 mod tests {
-    use kad_core::{Keypair, NetworkId, Parameters, Rules, SignedVersion};
+    use alloc::borrow::ToOwned;
+    use alloc::string::ToString;
+    use alloc::vec;
 
     use super::*;
+    use crate::{Keypair, NetworkId, Parameters, Rules, SignedVersion};
 
     const NOW: UnixTime = UnixTime::from_secs(1_000_000);
     const HOUR: Duration = Duration::from_secs(3600);
@@ -161,12 +170,12 @@ mod tests {
         let mut cache = VersionCache::default();
         let record = record_at(b"a", 2, 10);
         let key = record.slot();
-        let begin = Instant::now();
+        let begin = Instant::ZERO;
         assert!(!cache.try_start_repair(key, begin), "the record is unknown");
         cache.newest(key, Some(record), NOW);
         assert!(cache.try_start_repair(key, begin));
         cache.newest(key, Some(record_at(b"a", 1, 10)), NOW);
-        let after = |secs| begin + std::time::Duration::from_secs(secs);
+        let after = |secs| begin + Duration::from_secs(secs);
         assert!(!cache.try_start_repair(key, after(59)) && cache.try_start_repair(key, after(60)));
         assert!(!cache.try_start_repair(key, after(61)));
     }

@@ -1,0 +1,386 @@
+//! Runs puts and gets (`operation.rs`): lets them wait for their turn, carries out their actions,
+//! and reports their results.
+//!
+//! The queries of an operation have the id of the operation. Their results wait in a queue until
+//! the input has been handled, so an operation never advances in the middle of a query.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use super::batches::Batch;
+use super::store::Purpose;
+use super::timers::Timer;
+use crate::driver::config::QUERY_TIMEOUT;
+use crate::limits::write_limits::{WRITER_BURST, WriteLimits};
+use crate::operation::{
+    Action, Context, Draft, Get, Put, PutError, PutOptions, Reply, Search, Step, VersionCache,
+    Writer,
+};
+use crate::query::outcome::{Finished, Found, QueryStats, Written};
+use crate::record::Slot;
+use crate::{Address, Config, Duration, Event, Instant, Kind, QueryError, QueryId, Read};
+
+/// The running operations, and the state that they share. [`Config::max_queries`] limits their
+/// number, with a batch counting as one.
+#[derive(Debug)]
+pub(super) struct Operations<A> {
+    running: BTreeMap<QueryId, Box<Operation<A>>>,
+    pub(super) batches: BTreeMap<QueryId, Batch<A>>,
+    /// The puts of each slot in the order of their commands. Only the first may begin.
+    turns: BTreeMap<Slot, VecDeque<QueryId>>,
+    /// At most one reply for each operation.
+    pub(super) replies: VecDeque<(QueryId, Reply<A>)>,
+    pub(super) versions: VersionCache,
+    limits: WriteLimits,
+}
+
+#[derive(Debug)]
+struct Operation<A> {
+    machine: Machine<A>,
+    phase: Phase,
+    /// The batch of a put that is one of many.
+    batch: Option<QueryId>,
+    started: Instant,
+    /// The cost of its queries so far.
+    stats: QueryStats,
+}
+
+#[derive(Debug)]
+enum Machine<A> {
+    Get(Box<Get<A>>),
+    Put(Box<Put<A>>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The read of an immutable value has begun during the join, as any replica is as good as a
+    /// quorum. If it finds nothing, it waits and begins again.
+    Early,
+    /// It waits for the join, or for earlier puts of its slot.
+    Waiting,
+    Running,
+}
+
+impl<A: Address> Operation<A> {
+    fn exclusive_slot(&self) -> Option<Slot> {
+        match &self.machine {
+            Machine::Get(_) => None,
+            Machine::Put(put) => put.exclusive_slot(),
+        }
+    }
+}
+
+impl<A: Address> Operations<A> {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            running: BTreeMap::new(),
+            batches: BTreeMap::new(),
+            turns: BTreeMap::new(),
+            replies: VecDeque::new(),
+            versions: VersionCache::default(),
+            limits: WriteLimits::new(WRITER_BURST, config.tuning.rewrite_interval),
+        }
+    }
+
+    /// The number of commands that have not ended.
+    pub(super) fn commands(&self) -> usize {
+        let single = self
+            .running
+            .values()
+            .filter(|operation| operation.batch.is_none());
+        single.count() + self.batches.len()
+    }
+
+    pub(super) fn contains(&self, id: QueryId) -> bool {
+        self.running.contains_key(&id) || self.batches.contains_key(&id)
+    }
+
+    /// Whether an operation waits for an earlier put of its slot.
+    pub(super) fn is_behind_another(&self, id: QueryId) -> bool {
+        let slot = self
+            .running
+            .get(&id)
+            .and_then(|operation| operation.exclusive_slot());
+        let turns = slot.and_then(|slot| self.turns.get(&slot));
+        turns.is_some_and(|turns| turns.front() != Some(&id))
+    }
+}
+
+impl<A: Address> Kademlia<A> {
+    /// Whether a put of this slot has not ended. Puts of immutable values without a lease do not
+    /// count.
+    #[must_use]
+    pub fn is_writing(&self, slot: &Slot) -> bool {
+        self.operations.turns.contains_key(slot)
+    }
+
+    pub(super) fn start_get(&mut self, id: QueryId, search: Search) {
+        let ends_at_first = matches!(search.read, Read::First | Read::Large);
+        let machine = Machine::Get(Box::new(Get::new(search)));
+        if search.kind == Kind::Immutable && ends_at_first && !self.poll_joined() {
+            self.add_operation(id, machine, Phase::Early, None);
+            self.operations.replies.push_back((id, Reply::Ready));
+        } else {
+            self.add_operation(id, machine, Phase::Waiting, None);
+        }
+    }
+
+    pub(super) fn start_put(
+        &mut self,
+        id: QueryId,
+        draft: Draft,
+        options: PutOptions,
+        writer: Writer,
+        batch: Option<QueryId>,
+    ) {
+        match Put::new(draft, options, writer, self.now) {
+            Ok(put) => self.add_operation(id, Machine::Put(Box::new(put)), Phase::Waiting, batch),
+            Err(kind) => {
+                let finished = Finished {
+                    query: id,
+                    result: Err(PutError {
+                        kind,
+                        may_spread: false,
+                    }),
+                    stats: QueryStats::default(),
+                };
+                self.report_put(finished, batch);
+            }
+        }
+    }
+
+    fn add_operation(
+        &mut self,
+        id: QueryId,
+        machine: Machine<A>,
+        phase: Phase,
+        batch: Option<QueryId>,
+    ) {
+        let operation = Operation {
+            machine,
+            phase,
+            batch,
+            started: self.now.monotonic,
+            stats: QueryStats::default(),
+        };
+        if let Some(slot) = operation.exclusive_slot() {
+            self.operations.turns.entry(slot).or_default().push_back(id);
+        }
+        self.operations.running.insert(id, Box::new(operation));
+        self.try_begin(id);
+    }
+
+    /// Begins a waiting operation, if the node has joined and no earlier put has its slot.
+    fn try_begin(&mut self, id: QueryId) {
+        let has_joined = self.poll_joined();
+        let is_behind_another = self.operations.is_behind_another(id);
+        let operation = self.operations.running.get_mut(&id);
+        let Some(operation) = operation.filter(|operation| operation.phase == Phase::Waiting)
+        else {
+            return;
+        };
+
+        if !has_joined {
+            let earliest = self.now.monotonic.after(Duration::ZERO);
+            let deadline = (operation.started + QUERY_TIMEOUT).max(earliest);
+            return self.timers.set(Timer::Operation(id), deadline);
+        }
+
+        // The earlier puts end by their own deadlines.
+        self.timers.clear(Timer::Operation(id));
+        if !is_behind_another {
+            operation.phase = Phase::Running;
+            self.operations.replies.push_back((id, Reply::Ready));
+        }
+    }
+
+    /// Begins the operations that have waited for the join.
+    pub(super) fn begin_waiting_operations(&mut self) {
+        let ids: Vec<QueryId> = self.operations.running.keys().copied().collect();
+        for id in ids {
+            self.try_begin(id);
+        }
+    }
+
+    /// The pause of an operation is over, or its wait for the join has reached its deadline.
+    pub(super) fn on_operation_timer(&mut self, id: QueryId) {
+        let Some(operation) = self.operations.running.get(&id) else {
+            return;
+        };
+        match (operation.phase, &operation.machine) {
+            (Phase::Waiting, Machine::Get(_)) => self.end_get(id, Err(QueryError::StillJoining)),
+            (Phase::Waiting, Machine::Put(_)) => {
+                self.end_put(id, Err(QueryError::StillJoining.into()));
+            }
+            _ => self.operations.replies.push_back((id, Reply::Ready)),
+        }
+    }
+
+    /// Passes the result of a query to its operation, or else to the application.
+    pub(super) fn report(&mut self, event: Event<A>) {
+        match event {
+            Event::Found(ended) => self.reply(ended.query, Reply::Found(ended.result), ended.stats),
+            Event::Stored(ended) if self.operations.contains(ended.query) => {
+                self.reply(ended.query, Reply::Sent(ended.result), ended.stats);
+            }
+            Event::StoredMany(ended) if self.operations.contains(ended.query) => {
+                self.on_batch_sent(ended);
+            }
+            event => self.emit(event),
+        }
+    }
+
+    fn reply(&mut self, id: QueryId, reply: Reply<A>, stats: QueryStats) {
+        let Some(operation) = self.operations.running.get_mut(&id) else {
+            return;
+        };
+        operation.stats.add(stats);
+        self.operations.replies.push_back((id, reply));
+        if let Some(batch) = operation
+            .batch
+            .and_then(|id| self.operations.batches.get_mut(&id))
+        {
+            batch.on_query_ended();
+        }
+    }
+
+    /// Advances operations until all of them wait.
+    pub(super) fn run_operations(&mut self) {
+        loop {
+            while let Some((id, reply)) = self.operations.replies.pop_front() {
+                self.advance_operation(id, reply);
+            }
+            if !self.advance_a_batch() {
+                return;
+            }
+        }
+    }
+
+    fn advance_operation(&mut self, id: QueryId, reply: Reply<A>) {
+        let Some(operation) = self.operations.running.get_mut(&id) else {
+            return;
+        };
+        let batch = operation.batch;
+        let mut cx = Context {
+            now: self.now,
+            config: &self.config,
+            versions: &mut self.operations.versions,
+            limits: &mut self.operations.limits,
+            restore: None,
+        };
+
+        let action = match &mut operation.machine {
+            // A put restores no version, as it replaces the version that it has read.
+            Machine::Put(put) => match put.advance(reply, &mut cx) {
+                Step::Do(action) => action,
+                Step::Done(result) => return self.end_put(id, result),
+            },
+            Machine::Get(get) => match get.advance(reply, &mut cx) {
+                Step::Do(action) => action,
+                Step::Done(result) => {
+                    let result = result.and_then(|found| get.conclude(found, cx.now.unix));
+                    if let Some(record) = cx.restore {
+                        self.restore_version(record);
+                    }
+                    return self.end_get(id, result);
+                }
+            },
+        };
+
+        match (
+            action,
+            batch.and_then(|id| self.operations.batches.get_mut(&id)),
+        ) {
+            (query @ (Action::Find(_) | Action::Send(_)), Some(batch)) => batch.queue(id, query),
+            (action, _) => self.perform(id, action),
+        }
+    }
+
+    pub(super) fn perform(&mut self, id: QueryId, action: Action) {
+        match action {
+            Action::Find(search) => self.start_read(id, search),
+            Action::Send(write) => self.start_write(id, write),
+            Action::Store(op) => self.ask_store(Purpose::Operation(id), op),
+            Action::Sleep(pause) => self
+                .timers
+                .set(Timer::Operation(id), self.now.monotonic + pause),
+        }
+    }
+
+    fn end_get(&mut self, id: QueryId, result: Result<Found<A>, QueryError>) {
+        let has_value = result.as_ref().is_ok_and(|found| !found.records.is_empty());
+        if let Some(operation) = self.operations.running.get_mut(&id)
+            && operation.phase == Phase::Early
+            && !has_value
+        {
+            operation.phase = Phase::Waiting;
+            return self.try_begin(id);
+        }
+
+        if let Some(operation) = self.remove_operation(id) {
+            let stats = operation.stats;
+            self.emit(Event::Found(Finished {
+                query: id,
+                result,
+                stats,
+            }));
+        }
+    }
+
+    fn end_put(&mut self, id: QueryId, result: Result<Written<A>, PutError>) {
+        if let Some(operation) = self.remove_operation(id) {
+            let stats = operation.stats;
+            self.report_put(
+                Finished {
+                    query: id,
+                    result,
+                    stats,
+                },
+                operation.batch,
+            );
+        }
+    }
+
+    fn report_put(&mut self, finished: Finished<Written<A>, PutError>, batch: Option<QueryId>) {
+        match batch.and_then(|id| self.operations.batches.get_mut(&id)) {
+            Some(batch) => batch.on_put_ended(finished),
+            None => self.emit(Event::Written(finished)),
+        }
+    }
+
+    /// Ends an operation or a batch without an event. A cancelled put keeps the lease that it has
+    /// taken.
+    pub(super) fn cancel_operation(&mut self, id: QueryId) {
+        let operation = self.operations.running.get(&id);
+        if operation.is_some_and(|operation| operation.batch.is_some()) {
+            // The driver was never given this id.
+            return;
+        }
+
+        let batch = self.operations.batches.remove(&id);
+        for id in batch.iter().flat_map(Batch::puts).chain([id]) {
+            self.remove_operation(id);
+            self.cancel_query(id);
+        }
+    }
+
+    /// Removes an operation, and lets the next put of its slot begin.
+    fn remove_operation(&mut self, id: QueryId) -> Option<Box<Operation<A>>> {
+        let mut operation = self.operations.running.remove(&id)?;
+        operation.stats.elapsed = self.now.monotonic.since(operation.started);
+        self.timers.clear(Timer::Operation(id));
+
+        if let Some(slot) = operation.exclusive_slot()
+            && let Some(mut turns) = self.operations.turns.remove(&slot)
+        {
+            turns.retain(|&other| other != id);
+            if let Some(&next) = turns.front() {
+                self.operations.turns.insert(slot, turns);
+                self.try_begin(next);
+            }
+        }
+        Some(operation)
+    }
+}

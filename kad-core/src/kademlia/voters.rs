@@ -1,0 +1,226 @@
+//! Which nodes count for the quorum of a query (`quorum.rs`), and how far this node has joined.
+
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use crate::driver::input::MAX_SEEDS;
+use crate::protocol::message::Coverage;
+use crate::query::requests::RequestEnd;
+use crate::query::{Query, Task};
+use crate::quorum::{Reason, Vote, Voters};
+use crate::replication::holders;
+use crate::slab::Handle;
+use crate::{Address, Contact, Key, Kind, NetworkKind, NodeId};
+
+/// The progress of the first join.
+#[derive(Debug, Default)]
+pub(super) struct Join {
+    /// Whether puts and gets wait.
+    pub(super) is_running: bool,
+    /// Whether the driver reports the join by [`Input::SetJoining`](crate::Input::SetJoining).
+    is_reported_by_driver: bool,
+    pub(super) records: Records,
+    survey: Survey,
+}
+
+/// The request for the size of a cluster, which precedes the first operation. A new node has met
+/// only the machines that answer, and would take the small side of a partition for the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Survey {
+    #[default]
+    NotStarted,
+    Running,
+    Ended,
+}
+
+/// Whether this node has the records that it should hold.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Records {
+    /// The node has never bootstrapped, as the first node of a network.
+    #[default]
+    Original,
+    /// The node has bootstrapped, and its first repair has not ended.
+    Fetching,
+    Fetched,
+}
+
+impl<A: Address> Kademlia<A> {
+    pub(super) fn set_joining(&mut self, is_joining: bool) {
+        self.join.is_reported_by_driver = true;
+        self.join.is_running = is_joining;
+        self.begin_waiting_operations();
+    }
+
+    pub(super) fn set_bootstrap_nodes(&mut self, mut ids: Vec<Option<NodeId>>) {
+        ids.retain(|&id| id != Some(self.local_id()));
+        ids.truncate(MAX_SEEDS);
+        self.membership.bootstrap_nodes = ids;
+    }
+
+    pub(super) fn on_bootstrap_started(&mut self, seeds: &[Contact<A>]) {
+        if self.join.records != Records::Original {
+            return;
+        }
+        self.join.records = Records::Fetching;
+
+        if !self.join.is_reported_by_driver {
+            self.join.is_running = true;
+            self.set_bootstrap_nodes(seeds.iter().map(|seed| Some(seed.id)).collect());
+        } else if self.config.network_kind == NetworkKind::Open {
+            // The seeds include the contacts of the last run, which are missing until they answer.
+            // Other kinds of network remember their storing nodes.
+            for seed in seeds
+                .iter()
+                .filter(|seed| self.table.get(seed.id).is_none())
+            {
+                self.membership.on_absent(seed.id, self.now.monotonic);
+            }
+        }
+    }
+
+    /// A bootstrap has reached the closest nodes, or has ended.
+    pub(super) fn end_join(&mut self) {
+        if !self.join.is_reported_by_driver {
+            self.join.is_running = false;
+            self.begin_waiting_operations();
+        }
+    }
+
+    /// Whether operations may begin. Asks for the size of a cluster if that is still missing.
+    pub(super) fn poll_joined(&mut self) -> bool {
+        if self.join.is_running {
+            return false;
+        }
+
+        let uses_reports = match self.config.network_kind {
+            NetworkKind::Cluster => true,
+            NetworkKind::Private => self.relies_on_peers(),
+            NetworkKind::Open => false,
+        };
+        let needs_size = uses_reports && self.count_of_peers().is_none() && !self.table.is_empty();
+        if needs_size && self.join.survey == Survey::NotStarted {
+            let contacts = self.table.contacts().take(self.config.k);
+            for contact in Vec::from_iter(contacts.map(|entry| entry.contact.clone())) {
+                self.ask_for_count(contact);
+            }
+            self.join.survey = if self.is_surveying() {
+                Survey::Running
+            } else {
+                Survey::Ended
+            };
+        }
+        self.join.survey != Survey::Running
+    }
+
+    /// A request of this node for the size of its cluster has ended.
+    pub(super) fn on_size_reported(&mut self) {
+        if self.join.survey == Survey::Running && !self.is_surveying() {
+            self.join.survey = Survey::Ended;
+            self.begin_waiting_operations();
+        }
+    }
+
+    fn is_surveying(&self) -> bool {
+        let asks_for_size =
+            |query: &Query<A>| query.id.is_none() && matches!(query.task, Task::Single(_));
+        self.count_of_peers().is_none() && self.queries.values().any(asks_for_size)
+    }
+
+    /// What an answer of this node proves about records of a kind that it does not return.
+    pub(super) fn coverage(&self, kind: Kind) -> Coverage {
+        let class = kind.replicas();
+        if self.holder_id().is_none() {
+            Coverage::StoresNothing
+        } else if class.optional_kind().is_some() && !self.config.optional_classes.contains(&class)
+        {
+            Coverage::UnknownKind
+        } else if self.join.records == Records::Fetching {
+            Coverage::Joining
+        } else {
+            Coverage::Full
+        }
+    }
+
+    /// The voters of a query that begins now.
+    pub(super) fn voters(&mut self, key: Key) -> Voters {
+        let mut voters = Voters::new(self.config.network_kind, self.config.k);
+        let reach = holders::reach(self.config.k);
+        for entry in self.table.closest(key, reach, &mut self.scratch) {
+            let vote = match entry.failures {
+                0 => Vote::Pending,
+                _ => Vote::No(self.membership.reason_for_silence(entry.contact.id)),
+            };
+            voters.insert(entry.contact, vote);
+        }
+
+        voters.absence = self.absence();
+        voters
+    }
+
+    /// Why storing nodes may exist beyond the routing table.
+    pub(super) fn absence(&self) -> Option<Reason> {
+        let is_contact = |id| self.table.get(id).is_some();
+        let mut storing_nodes = self.storing_nodes().iter();
+        if storing_nodes.all(|node| is_contact(node.contact.id)) {
+            self.membership.absence(is_contact, self.now.monotonic)
+        } else {
+            Some(Reason::PeersLost)
+        }
+    }
+
+    /// Whether this node has no contact, and is not [alone](crate::quorum). Its writes then fail,
+    /// unless they ask for a quorum of 1.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.table.is_empty() && self.absence().is_some()
+    }
+
+    /// Passes the size of a cluster to a query, as the query may have met further machines.
+    pub(super) fn update_cluster_size(&mut self, handle: Handle) {
+        if self.config.network_kind == NetworkKind::Open {
+            return;
+        }
+        let size = self.count_for_quorums();
+        if let Some(voters) = self
+            .queries
+            .get_mut(handle)
+            .and_then(|query| query.voters())
+        {
+            voters.cluster_size = size;
+        }
+    }
+
+    /// A request of a query has failed, or is abandoned.
+    pub(super) fn on_voter_failed(&mut self, handle: Handle, peer: &Contact<A>, end: RequestEnd) {
+        let Some(voters) = self
+            .queries
+            .get_mut(handle)
+            .and_then(|query| query.voters())
+        else {
+            return;
+        };
+        let reason = match end {
+            RequestEnd::Refused | RequestEnd::Invalid => Reason::Failing,
+            RequestEnd::NotAdmitted => Reason::NotAdmitted,
+            RequestEnd::NotAServer | RequestEnd::Excluded => Reason::StoresNothing,
+            _ => self.membership.reason_for_silence(peer.id),
+        };
+        voters.on_failure(peer.id, reason);
+    }
+
+    /// A peer has said that it stops, or has become a client. A cluster still counts it.
+    pub(super) fn on_peer_stopped(&mut self, id: NodeId) {
+        if self.config.network_kind == NetworkKind::Private {
+            self.forget(id);
+        } else {
+            self.release(id);
+        }
+    }
+
+    /// The absence of this peer no longer suggests a partition.
+    pub(super) fn release(&mut self, id: NodeId) {
+        if self.table.get(id).is_some() || self.membership.expects(id) {
+            self.membership.release(id);
+        }
+    }
+}

@@ -1,0 +1,522 @@
+//! The steps of a write. The kinds of record differ only in this table:
+//!
+//! | draft | reads first | if holders have a newer version |
+//! |---|---|---|
+//! | immutable value | no | cannot happen |
+//! | key-value pair | yes | succeeds as the earlier of two concurrent writes, or outbids it |
+//! | signed record | yes | conflict |
+//! | provider | no | outbids it |
+//! | finished record | for a compare-and-swap | conflict |
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::mem;
+
+use super::{
+    Action, Context, DEFAULT_TTL, Draft, Get, PutError, PutErrorKind, PutOptions, Reply, Search,
+    Step, Writer,
+};
+use crate::driver::input::Approval;
+use crate::driver::output::Check;
+use crate::limits::source::Source;
+use crate::query::outcome::{Found, Stored, Written};
+use crate::quorum::{Reason, Wait};
+use crate::record::{
+    MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, Slot, is_republishable, next_version_number, precedence,
+};
+use crate::{
+    Address, Duration, Instant, Kind, Now, QueryError, Read, Record, StoreOp, StoreReply, UnixTime,
+    Verdict,
+};
+
+/// The most versions that one put sends.
+const MAX_ATTEMPTS: usize = 3;
+
+/// The shortest TTL, as records have their dates in whole seconds.
+const MIN_TTL: Duration = Duration::from_secs(1);
+
+/// The pause after another writer has used up the versions or the write rate of one second.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The fields of [`Command::Store`](crate::Command::Store).
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) record: Record,
+    pub(crate) expected: Option<u64>,
+    pub(crate) republish: bool,
+    pub(crate) wait: Wait,
+}
+
+/// A running put.
+#[derive(Debug)]
+pub(crate) struct Put<A> {
+    draft: Draft,
+    options: PutOptions,
+    ttl: Duration,
+    writer: Writer,
+    /// The readings of the wall clock and of the monotonic clock at the start.
+    started: (Duration, Instant),
+    /// The latest version that this put has signed.
+    record: Record,
+    /// The newest version that the first read has found.
+    previous: Option<Record>,
+    /// Whether the slot had a lease before this put.
+    was_leased: bool,
+    /// The number of versions that were sent.
+    attempts: usize,
+    state: State<A>,
+}
+
+/// What a put waits for.
+#[derive(Debug)]
+enum State<A> {
+    /// Its turn.
+    Queued,
+    /// The newest version, which the new version has to follow.
+    Reading(Get<A>),
+    /// The driver's approval of the record.
+    Checking,
+    /// The verdicts of the holders.
+    Sending,
+    /// The newest version after the write, as the versions in verdicts are not signed.
+    Verifying(Get<A>, Box<Stored<A>>),
+    /// The end of the pause before the next attempt.
+    Pausing,
+    /// The end of a lease, before the put returns this result.
+    EndingLease(Result<Written<A>, PutErrorKind>),
+}
+
+/// The next step of a put that has not failed.
+type Next<A> = Result<Step<Written<A>>, PutErrorKind>;
+
+impl<A: Address> Put<A> {
+    /// Validates the arguments, so that a mistake is reported whatever the state of the network.
+    pub(crate) fn new(
+        draft: Draft,
+        mut options: PutOptions,
+        writer: Writer,
+        now: Now,
+    ) -> Result<Self, PutErrorKind> {
+        let rules = &writer.rules;
+        let is_deletion = draft.value().is_none();
+        let is_lasting_pair = matches!(draft, Draft::Pair { .. }) && options.ttl.is_none();
+        let ttl = match &draft {
+            _ if is_deletion || is_lasting_pair => rules.max_ttl,
+            Draft::Record(record) => {
+                let start = record.issued().unwrap_or(now.unix).min(now.unix);
+                Duration::from_secs(record.end().secs_since(start))
+            }
+            _ => options
+                .ttl
+                .unwrap_or_else(|| DEFAULT_TTL.min(rules.max_ttl)),
+        };
+
+        // A tombstone takes over the lease of its slot. Otherwise this node would republish an
+        // older version, which would outlive the tombstone.
+        options.republish |= is_deletion || is_lasting_pair;
+        let min = if options.republish && !is_deletion {
+            MIN_REPUBLISH_TTL
+        } else {
+            MIN_TTL
+        };
+
+        // The TTL of a finished record is the remaining time, and a second may have just ended.
+        let tolerance = match &draft {
+            Draft::Record(record) if record.issued().is_none() => MIN_TTL,
+            _ => Duration::ZERO,
+        };
+        if ttl.saturating_add(tolerance) < min {
+            return Err(PutErrorKind::TtlTooShort { min });
+        }
+
+        let clock = writer.clock.unwrap_or_else(|| now.unix.since_epoch());
+        let record = draft.sign(None, next_version_number(0, clock), ttl, rules, now.unix)?;
+        if options.republish && !is_republishable(&record, &writer.signers, rules, now.unix) {
+            return Err(PutErrorKind::NotRepublishable);
+        }
+        let may_follow = |expected| match &draft {
+            Draft::Signed { .. } => true,
+            _ => record.kind() == Kind::Signed && record.version() > expected,
+        };
+        if !options.expected.is_none_or(may_follow) {
+            return Err(PutErrorKind::NotASuccessor);
+        }
+
+        Ok(Self {
+            draft,
+            options,
+            ttl,
+            writer,
+            started: (clock, now.monotonic),
+            record,
+            previous: None,
+            was_leased: false,
+            attempts: 0,
+            state: State::Queued,
+        })
+    }
+
+    /// The slot in which no other put may run meanwhile. Concurrent puts could sign the same
+    /// version, and a failed put could end the lease of another put.
+    pub(crate) fn exclusive_slot(&self) -> Option<Slot> {
+        let is_exclusive = self.record.kind() != Kind::Immutable || self.options.republish;
+        is_exclusive.then(|| self.record.slot())
+    }
+
+    /// Takes the reply to the previous step.
+    pub(crate) fn advance(
+        &mut self,
+        reply: Reply<A>,
+        cx: &mut Context<'_>,
+    ) -> Step<Result<Written<A>, PutError>> {
+        let next = match (mem::replace(&mut self.state, State::Queued), reply) {
+            (State::Queued, _) => self.begin(cx),
+            (State::Reading(get), reply) => self.read(get, reply, cx),
+            (State::Checking, Reply::Store(reply)) => self.on_checked(reply),
+            (State::Sending, Reply::Sent(Ok(stored))) => self.on_sent(stored, cx),
+            (State::Sending, Reply::Sent(Err(error))) => Err(error.into()),
+            (State::Verifying(get, stored), reply) => self.verify(get, stored, reply, cx),
+            (State::Pausing, _) => self.outbid(self.record.version(), cx.now),
+            (State::EndingLease(result), Reply::Store(StoreReply::LeaseEnded)) => {
+                return self.done(result);
+            }
+            (State::EndingLease(result), _) => {
+                return self.done(result.and(Err(PutErrorKind::StoreFailed)));
+            }
+            (State::Checking | State::Sending, _) => unreachable!("each action has its own reply"),
+        };
+
+        match next {
+            Ok(Step::Do(action)) => Step::Do(action),
+            Ok(Step::Done(written)) => self.finish(Ok(written)),
+            Err(error) => self.finish(Err(error)),
+        }
+    }
+
+    fn begin(&mut self, cx: &mut Context<'_>) -> Next<A> {
+        // The writer's limit is below the limit of the holders, so it sends no version that only
+        // some holders accept.
+        let slot = self.record.slot();
+        if slot.kind != Kind::Immutable {
+            if cx
+                .limits
+                .available(&slot, Source::UNKNOWN, cx.now.monotonic)
+                == 0
+            {
+                return Err(PutErrorKind::RateLimited);
+            }
+            cx.limits.record(slot, Source::UNKNOWN, cx.now.monotonic);
+        }
+
+        let has_predecessor = matches!(self.draft, Draft::Pair { .. } | Draft::Signed { .. });
+        if has_predecessor || self.options.expected.is_some() {
+            return self.read(self.get(Read::Quorum), Reply::Ready, cx);
+        }
+
+        // The wait for the join, or for an earlier put, must not shorten the TTL.
+        if cx.now.monotonic > self.started.1 {
+            self.sign(0, cx.now)?;
+        }
+        Ok(self.check())
+    }
+
+    fn get(&self, read: Read) -> Get<A> {
+        Get::new(Search {
+            key: self.record.key(),
+            kind: self.record.kind(),
+            read,
+            quorum: None,
+        })
+    }
+
+    fn read(&mut self, mut get: Get<A>, reply: Reply<A>, cx: &mut Context<'_>) -> Next<A> {
+        let result = match get.advance(reply, cx) {
+            Step::Do(action) => return Ok(self.wait(State::Reading(get), action)),
+            Step::Done(result) => result,
+        };
+        self.previous = self.predecessor(result)?;
+        let current = self.previous.as_ref().map(|previous| previous.version());
+        let newest = current.unwrap_or(0);
+
+        match self.options.expected {
+            // The expected version may have reached only a few holders.
+            Some(expected) if expected > newest && get.search.read != Read::All => {
+                return self.read(self.get(Read::All), Reply::Ready, cx);
+            }
+            Some(expected) if expected != newest => return Err(PutErrorKind::Conflict { current }),
+            _ => {}
+        }
+
+        self.sign(newest, cx.now)?;
+        if self
+            .previous
+            .as_ref()
+            .is_some_and(|previous| self.loses_to(previous))
+        {
+            return Err(PutErrorKind::Conflict { current });
+        }
+        Ok(self.check())
+    }
+
+    /// The version that the first read has found. If that read has no quorum, the write would have
+    /// none either, so the put fails while it has changed nothing.
+    fn predecessor(
+        &self,
+        read: Result<Found<A>, QueryError>,
+    ) -> Result<Option<Record>, QueryError> {
+        match read {
+            Ok(Found {
+                shortfall: Some(shortfall),
+                ..
+            }) if self.options.quorum.is_none() => Err(QueryError::QuorumNotMet(shortfall)),
+            Ok(mut found) => Ok(found.records.pop()),
+            // Holders report the postponed version if it is newer.
+            Err(QueryError::Undecided) if self.options.expected.is_none() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Signs a version that is greater than `after`.
+    fn sign(&mut self, after: u64, now: Now) -> Result<(), PutErrorKind> {
+        let version = next_version_number(after, self.clock(now));
+        let previous = self.previous.as_ref();
+        self.record = self
+            .draft
+            .sign(previous, version, self.ttl, &self.writer.rules, now.unix)?;
+        Ok(())
+    }
+
+    /// The wall clock, with the precision of the monotonic clock.
+    fn clock(&self, now: Now) -> Duration {
+        let (clock, started) = self.started;
+        clock.saturating_add(now.monotonic.since(started))
+    }
+
+    fn loses_to(&self, other: &Record) -> bool {
+        precedence(&self.record, other).is_lt()
+    }
+
+    fn check(&mut self) -> Step<Written<A>> {
+        let purpose = if self.takes_lease() || self.replaces_lease() {
+            Check::Lease
+        } else {
+            Check::Write
+        };
+        let record = self.record.clone();
+        self.wait(
+            State::Checking,
+            Action::Store(StoreOp::Check { record, purpose }),
+        )
+    }
+
+    fn on_checked(&mut self, reply: StoreReply) -> Next<A> {
+        self.was_leased = match reply {
+            StoreReply::Checked(Approval::Accepted { is_leased }) => is_leased,
+            StoreReply::Checked(Approval::Refused(reason)) => {
+                return Err(PutErrorKind::Denied(reason));
+            }
+            StoreReply::Checked(Approval::Postponed) => return Err(QueryError::Undecided.into()),
+            // The store has failed. The safe assumption is a lease: a failed put then keeps it.
+            _ => true,
+        };
+        Ok(self.send())
+    }
+
+    fn send(&mut self) -> Step<Written<A>> {
+        let options = self.options;
+        // Any holder may have a concurrent version, so a compare-and-swap needs all answers.
+        let wait = if options.wait_for_all || options.expected.is_some() {
+            Wait::All
+        } else {
+            options.quorum.map_or(Wait::Quorum, Wait::Replicas)
+        };
+        let write = Write {
+            record: self.record.clone(),
+            expected: options.expected,
+            republish: options.republish,
+            wait,
+        };
+
+        self.attempts += 1;
+        self.wait(State::Sending, Action::Send(write))
+    }
+
+    fn on_sent(&mut self, mut stored: Stored<A>, cx: &mut Context<'_>) -> Next<A> {
+        let limit = cx.config.replicas(self.options.replication_factor);
+        stored.count = stored.count.limited_to(limit);
+
+        let may_have_lost = self.options.expected.is_some() || reported_version(&stored).is_some();
+        if may_have_lost && self.record.kind().has_one_version() {
+            return self.verify(self.get(Read::All), Box::new(stored), Reply::Ready, cx);
+        }
+        self.judge(stored, cx)
+    }
+
+    fn verify(
+        &mut self,
+        mut get: Get<A>,
+        mut stored: Box<Stored<A>>,
+        reply: Reply<A>,
+        cx: &mut Context<'_>,
+    ) -> Next<A> {
+        let newest = match get.advance(reply, cx) {
+            Step::Do(action) => return Ok(self.wait(State::Verifying(get, stored), action)),
+            Step::Done(Ok(mut found)) => found.records.pop(),
+            Step::Done(Err(error)) if self.options.expected.is_some() => return Err(error.into()),
+            Step::Done(Err(_)) => None,
+        };
+        let Some(winner) = newest.filter(|newest| self.loses_to(newest)) else {
+            return self.judge(*stored, cx);
+        };
+
+        // Only a write that began after this write has a greater version that is not ahead of the
+        // clock.
+        let clock = next_version_number(0, self.clock(cx.now));
+        let is_concurrent = winner.version() <= clock.max(self.record.version());
+        if !is_concurrent || !matches!(self.draft, Draft::Pair { .. }) {
+            return self.outbid(winner.version(), cx.now);
+        }
+
+        stored.count.add_newer_versions();
+        self.check_quorum(&stored)?;
+        Ok(Step::Done(Written {
+            is_superseded: true,
+            ..self.written(*stored, cx.now)
+        }))
+    }
+
+    /// Decides about a version that has not lost against a verified version. Objections matter only
+    /// if they leave the write without a quorum.
+    fn judge(&mut self, stored: Stored<A>, cx: &mut Context<'_>) -> Next<A> {
+        match stored.leased {
+            None | Some(Verdict::Stored | Verdict::Unchanged) => {}
+            Some(Verdict::Stale { current } | Verdict::Conflict { current }) => {
+                return self.outbid(current, cx.now);
+            }
+            Some(Verdict::Full | Verdict::KeyFull) => return Err(PutErrorKind::StoreFull),
+            Some(Verdict::Refused(error)) => return Err(error.into()),
+            Some(_) => return Err(PutErrorKind::StoreFailed),
+        }
+
+        let Err(error) = self.check_quorum(&stored) else {
+            cx.versions.observe(self.record.clone(), cx.now.unix);
+            return Ok(Step::Done(self.written(stored, cx.now)));
+        };
+
+        let has_versions = self.record.kind() != Kind::Immutable;
+        let is_ahead = UnixTime::from_micros(self.record.version()) > cx.now.unix;
+        let may_retry = matches!(self.draft, Draft::Pair { .. }) && self.attempts < MAX_ATTEMPTS;
+        let reason = stored.count.cause.map(|cause| cause.reason);
+        match (reason.filter(|_| has_versions), reported_version(&stored)) {
+            (Some(Reason::NewerVersion), Some(current)) => self.outbid(current, cx.now),
+            (Some(Reason::Clock), _) if may_retry && is_ahead => Ok(self.pause()),
+            (Some(Reason::RateLimited), _) if may_retry => Ok(self.pause()),
+            (Some(Reason::RateLimited), _) => Err(PutErrorKind::RateLimited),
+            _ => Err(error),
+        }
+    }
+
+    fn check_quorum(&self, stored: &Stored<A>) -> Result<(), PutErrorKind> {
+        let checked = stored.count.check(self.options.quorum);
+        checked.map_err(|shortfall| PutErrorKind::QuorumNotMet {
+            shortfall,
+            replicas: Box::new(stored.count),
+        })
+    }
+
+    fn pause(&mut self) -> Step<Written<A>> {
+        self.wait(State::Pausing, Action::Sleep(RETRY_PAUSE))
+    }
+
+    /// Sends a version after `current`, if the last write wins for this kind of record.
+    fn outbid(&mut self, current: u64, now: Now) -> Next<A> {
+        let may_outbid = matches!(self.draft, Draft::Pair { .. } | Draft::Provider { .. });
+        // A clock within the tolerance of the holders may have produced the version.
+        let is_plausible = UnixTime::from_micros(current) <= now.unix + 2 * MAX_CLOCK_SKEW;
+        if !may_outbid || !is_plausible || self.attempts == MAX_ATTEMPTS {
+            return Err(PutErrorKind::Conflict {
+                current: Some(current),
+            });
+        }
+
+        self.sign(current.max(self.record.version()), now)?;
+        Ok(self.send())
+    }
+
+    fn written(&self, stored: Stored<A>, now: Now) -> Written<A> {
+        let previous = self
+            .previous
+            .as_ref()
+            .filter(|previous| previous.is_live(now.unix));
+        Written {
+            key: self.record.key(),
+            version: self.record.version(),
+            expires: self.record.end(),
+            previous: previous.map(|previous| previous.version()),
+            is_superseded: false,
+            replicas: stored.count,
+            holders: stored.holders,
+            local: stored.local,
+        }
+    }
+
+    fn takes_lease(&self) -> bool {
+        self.options.republish && !self.record.is_tombstone()
+    }
+
+    /// Whether a success ends the lease of an earlier version. If this node is not a holder, its
+    /// store would still republish that version.
+    fn replaces_lease(&self) -> bool {
+        !self.options.republish && self.record.kind() == Kind::KeyValue
+    }
+
+    fn finish(
+        &mut self,
+        result: Result<Written<A>, PutErrorKind>,
+    ) -> Step<Result<Written<A>, PutError>> {
+        let ends_lease = match result {
+            Ok(_) => self.replaces_lease() && self.was_leased,
+            Err(_) => self.takes_lease() && self.attempts > 0 && !self.was_leased,
+        };
+        if !ends_lease {
+            return self.done(result);
+        }
+
+        let slot = self.record.slot();
+        self.wait(
+            State::EndingLease(result),
+            Action::Store(StoreOp::EndLease { slot }),
+        )
+    }
+
+    fn done(&self, result: Result<Written<A>, PutErrorKind>) -> Step<Result<Written<A>, PutError>> {
+        let may_spread = self.attempts > 0;
+        Step::Done(result.map_err(|kind| PutError { kind, may_spread }))
+    }
+
+    fn wait<T>(&mut self, state: State<A>, action: Action) -> Step<T> {
+        self.state = state;
+        Step::Do(action)
+    }
+}
+
+/// The newer version that verdicts report: the median of the subnets, which one subnet cannot
+/// raise.
+fn reported_version<A: Address>(stored: &Stored<A>) -> Option<u64> {
+    let peers = stored
+        .refused
+        .iter()
+        .map(|(peer, verdict)| (Source::of(peer), *verdict));
+    let local = stored.leased.or(stored.local_refusal);
+    let mut reports = BTreeMap::new();
+    for (source, verdict) in peers.chain(local.map(|verdict| (Source::UNKNOWN, verdict))) {
+        if let Verdict::Stale { current } | Verdict::Conflict { current } = verdict {
+            reports.insert(source, current);
+        }
+    }
+
+    let mut versions: Vec<u64> = reports.into_values().collect();
+    versions.sort_unstable();
+    versions.get(versions.len().checked_sub(1)? / 2).copied()
+}

@@ -1,0 +1,195 @@
+//! The result of a tally, as applications see it.
+
+use core::fmt;
+
+use super::{Cause, majority};
+
+/// The replicas that a write has made of one record, and why others are missing.
+///
+/// It displays as `2 of 3 replicas (1 node is full)`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaCount {
+    /// Nodes that have acknowledged the record, which may include this node.
+    pub replicas: usize,
+    /// The subnets that have acknowledged the record, if [subnets vote](super#one-subnet-one-vote).
+    pub subnets: Option<usize>,
+    /// The replicas that the record has in a large network.
+    pub configured: usize,
+    /// N: `configured`, or the number of storing nodes if that is smaller. Full and unreachable
+    /// nodes count too. If subnets vote, this is a number of subnets.
+    pub replication_factor: usize,
+    /// Whether the write has ended with fewer acknowledgements than the write quorum W. A confirmed
+    /// read may then miss it, until repair has added replicas.
+    pub is_majority_only: bool,
+    /// Missing replicas whose nodes have not answered yet. The write continues in the background.
+    pub pending: u16,
+    /// Nodes that have no space for the record.
+    pub full: u16,
+    /// Nodes that have as many subkeys of the key as they hold.
+    pub key_full: u16,
+    /// Nodes whose disk fails, that are overloaded, that cannot validate the record yet, or that
+    /// could not fetch it from another holder.
+    pub failing: u16,
+    /// Nodes that have refused the record for another reason, such as their deny list.
+    pub refusing: u16,
+    /// Further nodes that should have a replica, and do not answer.
+    pub unreachable: u16,
+    /// The most frequent reason for which nodes have no replica.
+    pub cause: Option<Cause>,
+    /// The votes among `refusing` that report a newer version.
+    pub(crate) newer: u16,
+}
+
+impl ReplicaCount {
+    /// The number that is compared with the [replication factor](Self::replication_factor):
+    /// `subnets` if subnets vote, else `replicas`.
+    #[must_use]
+    pub fn counted(&self) -> usize {
+        self.subnets.unwrap_or(self.replicas)
+    }
+
+    /// Whether the record has all its replicas, and no refusal has left it with fewer than the
+    /// configured replicas.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.counted() >= self.replication_factor && !self.is_degraded()
+    }
+
+    /// Whether the record will lack replicas even if all [pending](Self::pending) nodes store it.
+    #[must_use]
+    pub fn is_degraded(&self) -> bool {
+        let pending = usize::from(self.pending);
+        // Refusals without a cause are from subnets whose vote is still pending.
+        let has_refusals = self.full + self.key_full + self.failing + self.refusing > 0
+            && (pending == 0 || self.cause.is_some());
+        self.counted() + pending < self.replication_factor
+            || has_refusals && self.replicas + pending < self.configured
+    }
+
+    /// Checks whether the write has succeeded: it has `quorum` replicas, or by default a majority
+    /// of the replication factor.
+    ///
+    /// # Errors
+    /// The missing acknowledgements, and their cause.
+    pub fn check(&self, quorum: Option<usize>) -> Result<(), Shortfall> {
+        self.check_against(quorum, majority(self.replication_factor))
+    }
+
+    /// Checks for `quorum` nodes, or else for `default` votes. The ids of one subnet cannot meet an
+    /// explicit quorum either: it needs as many votes as nodes, up to `default`.
+    pub(super) fn check_against(
+        &self,
+        quorum: Option<usize>,
+        default: usize,
+    ) -> Result<(), Shortfall> {
+        let nodes = quorum.unwrap_or(0);
+        let votes = quorum.unwrap_or(default).clamp(1, default);
+        let shortfall = |received, needed, counts_subnets| Shortfall {
+            received,
+            needed,
+            counts_subnets,
+            is_read: false,
+            cause: self.cause,
+        };
+
+        if self.replicas < nodes {
+            Err(shortfall(self.replicas, nodes, false))
+        } else if self.counted() < votes {
+            let counts_subnets = self.counted() < self.replicas;
+            Err(shortfall(self.counted(), votes, counts_subnets))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Lowers the replication factor, for a record that needs no more replicas than `limit`.
+    #[must_use]
+    pub fn limited_to(mut self, limit: usize) -> Self {
+        self.configured = self.configured.min(limit);
+        self.replication_factor = self.replication_factor.min(limit);
+        self.is_majority_only &= self.counted() < self.replication_factor;
+        self
+    }
+
+    /// Counts the holders of a newer version as replicas of the version that it has replaced.
+    pub(crate) fn add_newer_versions(&mut self) {
+        let newer = core::mem::take(&mut self.newer);
+        self.replicas += usize::from(newer);
+        self.subnets = self.subnets.map(|subnets| subnets + usize::from(newer));
+        self.refusing -= newer;
+        self.is_majority_only &= self.counted() < super::write_quorum(self.replication_factor);
+        self.cause
+            .take_if(|cause| cause.reason == super::Reason::NewerVersion);
+    }
+}
+
+impl fmt::Display for ReplicaCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let replicas = self.replicas;
+        let wanted = self.replication_factor;
+        let counted = self.counted();
+        let plural = |count| if count == 1 { "" } else { "s" };
+
+        if counted >= wanted {
+            write!(f, "{replicas} replica{}", plural(replicas))?;
+        } else if counted == replicas {
+            write!(f, "{replicas} of {wanted} replica{}", plural(wanted))?;
+        } else {
+            let s = plural(replicas);
+            write!(f, "{replicas} replica{s} in {counted} of {wanted} subnets")?;
+        }
+
+        match self.cause {
+            Some(cause) if self.is_degraded() && self.pending > 0 => {
+                write!(f, " ({} pending, {cause})", self.pending)
+            }
+            Some(cause) if self.is_degraded() => write!(f, " ({cause})"),
+            _ if self.pending > 0 => write!(f, " ({} pending)", self.pending),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A quorum that was not met.
+///
+/// It displays as `quorum not met: 1 of 3 acknowledgements (3 nodes are full)`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Shortfall {
+    /// The acknowledgements of a write, or the answers to a read.
+    pub received: usize,
+    /// The quorum.
+    pub needed: usize,
+    /// Whether several nodes of one subnet have counted as one.
+    pub counts_subnets: bool,
+    /// Whether the quorum is that of a read. A write of a key-value pair or of a signed record
+    /// begins with a read.
+    pub is_read: bool,
+    /// The most frequent cause; `None` if no node has failed or refused, as when the caller asks
+    /// for more replicas than the network has.
+    pub cause: Option<Cause>,
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let unit = match (self.counts_subnets, self.is_read) {
+            (true, _) => "subnet",
+            (false, true) => "answer",
+            (false, false) => "acknowledgement",
+        };
+        let s = if self.needed == 1 { "" } else { "s" };
+        write!(
+            f,
+            "quorum not met: {} of {} {unit}{s}",
+            self.received, self.needed
+        )?;
+
+        match self.cause {
+            Some(cause) => write!(f, " ({cause})"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl core::error::Error for Shortfall {}

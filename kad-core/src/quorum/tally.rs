@@ -1,0 +1,372 @@
+//! Counts the votes on one read or write. This is the only place that derives N, W and R, and that
+//! reduces the ids of a subnet to one vote.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::{Cause, Reason, ReplicaCount, Shortfall, majority, read_quorum, write_quorum};
+use crate::limits::source::Source;
+use crate::replication::holders;
+use crate::{Address, Contact, Distance, Key, Kind, NetworkKind, NodeId, Verdict};
+
+/// Subnets vote from this number on: three honest subnets are a majority beside a hostile subnet.
+pub(crate) const MIN_VOTING_SUBNETS: usize = 4;
+
+/// The most peers that a query remembers, well above the candidates of its lookup. A further peer
+/// counts only while it is a candidate.
+const MAX_PEERS: usize = 512;
+
+/// What one node contributes to a quorum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Vote {
+    Yes,
+    /// The node has not answered yet, was not asked, or is not among the closest nodes.
+    Pending,
+    No(Reason),
+}
+
+impl Vote {
+    /// Whether the node is not one of the storing nodes for this kind of record.
+    const fn abstains(self) -> bool {
+        matches!(self, Self::No(Reason::StoresNothing | Reason::UnknownKind))
+    }
+
+    /// The node with the lowest rank votes for its subnet; the closest node among equals. So a
+    /// writer and a reader hear the same node of each subnet, unless that node is absent or
+    /// refuses.
+    const fn rank(self, has_ended: bool) -> u8 {
+        match self {
+            Self::Yes | Self::No(Reason::NewerVersion | Reason::RateLimited) => 0,
+            Self::Pending if !has_ended => 0,
+            Self::No(_) if !self.abstains() => 1,
+            Self::No(_) => 2,
+            Self::Pending => 3,
+        }
+    }
+}
+
+impl From<Verdict> for Vote {
+    fn from(verdict: Verdict) -> Self {
+        Reason::of(verdict).map_or(Self::Yes, Self::No)
+    }
+}
+
+/// The nodes that count for a query: the contacts near its key when it began, and the peers that
+/// have answered since. No node is ever removed, so failures do not lower the quorum.
+#[derive(Debug, Clone)]
+pub(crate) struct Voters {
+    network: NetworkKind,
+    k: usize,
+    peers: BTreeMap<NodeId, (Source, Vote)>,
+    /// The number of storing nodes of a cluster, including this node and absent nodes. A client of
+    /// a private network has this number from its peers.
+    pub(crate) cluster_size: usize,
+    /// Why this node would not be alone, even if none of `peers` stored anything.
+    pub(crate) absence: Option<Reason>,
+}
+
+impl Voters {
+    pub(crate) const fn new(network: NetworkKind, k: usize) -> Self {
+        Self {
+            network,
+            k,
+            peers: BTreeMap::new(),
+            cluster_size: 0,
+            absence: None,
+        }
+    }
+
+    /// Sets the vote of a peer that is known to exist.
+    pub(crate) fn insert<A: Address>(&mut self, peer: &Contact<A>, vote: Vote) {
+        if self.peers.len() < MAX_PEERS || self.peers.contains_key(&peer.id) {
+            self.peers.insert(peer.id, (Source::of(peer), vote));
+        }
+    }
+
+    /// A request to a peer has failed. If only other peers have named it, it may not exist, and
+    /// does not count.
+    pub(crate) fn on_failure(&mut self, id: NodeId, reason: Reason) {
+        if let Some((_, vote)) = self.peers.get_mut(&id) {
+            *vote = Vote::No(reason);
+        }
+    }
+
+    /// Begins the count for a key. The candidates of the lookup are pending until they fail, so
+    /// that a node with few contacts does not take its network for small.
+    pub(crate) fn poll<A: Address>(
+        &self,
+        key: Key,
+        candidates: impl IntoIterator<Item = Contact<A>>,
+    ) -> Poll<'_> {
+        let candidates = candidates
+            .into_iter()
+            .map(|peer| (peer.id, (Source::of(&peer), Vote::Pending)));
+        let mut peers = BTreeMap::new();
+        for (id, ballot) in candidates.chain(self.peers.iter().map(|(&id, &known)| (id, known))) {
+            peers.insert(id.distance(key), ballot);
+        }
+
+        Poll {
+            voters: self,
+            key,
+            peers,
+            local: None,
+        }
+    }
+}
+
+/// The votes on one key, while they are collected.
+pub(crate) struct Poll<'a> {
+    voters: &'a Voters,
+    key: Key,
+    peers: BTreeMap<Distance, (Source, Vote)>,
+    /// The vote of this node, if it stores records for others.
+    pub(crate) local: Option<Vote>,
+}
+
+impl Poll<'_> {
+    pub(crate) fn cast<A: Address>(&mut self, peer: &Contact<A>, vote: Vote) {
+        let distance = peer.id.distance(self.key);
+        self.peers.insert(distance, (Source::of(peer), vote));
+    }
+
+    /// Counts the votes on a record that has `configured` replicas in a large network.
+    pub(crate) fn tally(self, kind: Kind, configured: usize, has_ended: bool) -> Tally {
+        let voters = self.voters;
+        let is_open = voters.network == NetworkKind::Open;
+        let mut nodes: Vec<Vote> = self.peers.values().map(|&(_, vote)| vote).collect();
+        let subnets = if is_open {
+            self.one_for_each_subnet(has_ended)
+        } else {
+            nodes.clone()
+        };
+        let has_shared_subnets = subnets.len() < nodes.len();
+        let counts_subnets =
+            is_open && subnets.len() + self.local.iter().len() >= MIN_VOTING_SUBNETS;
+        let mut votes = if counts_subnets {
+            subnets
+        } else {
+            nodes.clone()
+        };
+
+        // A lookup asks at most 2 k nodes. If more are known, any of them may store the record.
+        let is_exhaustive = votes.len() < holders::reach(voters.k);
+        let mut answers = nodes.iter().filter(|&&vote| vote != Vote::Pending);
+        let first_answer = answers.next();
+        let are_peers_unanimous = answers.all(|vote| Some(vote) == first_answer);
+        let has_storing_peer = nodes
+            .iter()
+            .any(|&vote| vote != Vote::No(Reason::StoresNothing));
+        nodes.extend(self.local);
+        votes.extend(self.local);
+
+        // The absent machines of a cluster count, and so does a network from which this node is
+        // cut off.
+        let present = nodes.len() - count(&nodes, Vote::No(Reason::StoresNothing));
+        let mut absent = alloc::vec![
+            Vote::No(Reason::Unreachable);
+            voters.cluster_size.saturating_sub(present)
+        ];
+        if !has_storing_peer && absent.is_empty() {
+            absent.extend(voters.absence.map(Vote::No));
+        }
+        if is_exhaustive {
+            nodes.extend(&absent);
+            votes.extend(&absent);
+        }
+
+        let mut storing = votes.iter().filter(|vote| !vote.abstains()).count();
+        if !is_exhaustive {
+            storing = usize::MAX;
+        } else if has_storing_peer && self.local.is_some() {
+            // The local store is not a quorum, even if no peer knows this kind of record.
+            storing = storing.max(2);
+        }
+
+        Tally {
+            kind,
+            configured,
+            storing,
+            has_ended,
+            counts_subnets,
+            has_shared_subnets,
+            are_peers_unanimous,
+            nodes,
+            votes,
+        }
+    }
+
+    fn one_for_each_subnet(&self, has_ended: bool) -> Vec<Vote> {
+        let mut subnets = BTreeMap::new();
+        for &(subnet, vote) in self.peers.values() {
+            let chosen: &mut Vote = subnets.entry(subnet).or_insert(vote);
+            if vote.rank(has_ended) < chosen.rank(has_ended) {
+                *chosen = vote;
+            }
+        }
+        subnets.into_values().collect()
+    }
+}
+
+fn count(votes: &[Vote], wanted: Vote) -> usize {
+    votes.iter().filter(|&&vote| vote == wanted).count()
+}
+
+/// The counted votes on one read or write.
+#[derive(Debug)]
+pub(crate) struct Tally {
+    kind: Kind,
+    configured: usize,
+    /// The voters that store this kind of record; `usize::MAX` if the lookup cannot reach them all.
+    storing: usize,
+    has_ended: bool,
+    counts_subnets: bool,
+    has_shared_subnets: bool,
+    are_peers_unanimous: bool,
+    /// The answer of each node, for reports.
+    nodes: Vec<Vote>,
+    /// The votes that decide: one for each subnet if `counts_subnets`, else one for each node.
+    votes: Vec<Vote>,
+}
+
+impl Tally {
+    /// The number of votes with this value.
+    pub(crate) fn votes(&self, vote: Vote) -> usize {
+        count(&self.votes, vote)
+    }
+
+    /// Whether a single subnet of an open network has several votes, and so may be a quorum.
+    pub(crate) const fn may_be_dominated(&self) -> bool {
+        self.has_shared_subnets && !self.counts_subnets
+    }
+
+    /// N.
+    fn replication_factor(&self) -> usize {
+        self.storing.min(self.configured).max(1)
+    }
+
+    /// R.
+    fn read_quorum(&self) -> usize {
+        if self.storing > self.configured {
+            read_quorum(self.replication_factor())
+        } else {
+            majority(self.replication_factor())
+        }
+    }
+
+    /// W.
+    fn write_quorum(&self) -> usize {
+        let holders = self.replication_factor();
+        let quorum = if self.storing > self.configured {
+            write_quorum(holders)
+        } else {
+            majority(holders)
+        };
+
+        // A hostile subnet may acknowledge a version, and then serve its predecessor.
+        if self.counts_subnets && self.kind != Kind::Immutable {
+            (holders + 2 - self.read_quorum()).clamp(quorum, holders)
+        } else {
+            quorum
+        }
+    }
+
+    /// Whether a write can return: it has `quorum` replicas, or by default W votes.
+    pub(crate) fn has_write_quorum(&self, quorum: Option<usize>) -> bool {
+        // Routing tables take few contacts of one subnet, so its nodes may be more than they seem.
+        let default = if self.may_be_dominated() {
+            write_quorum(self.configured).min(self.replication_factor())
+        } else {
+            self.write_quorum()
+        };
+        self.replica_count().check_against(quorum, default).is_ok()
+    }
+
+    /// Checks whether a read is confirmed: it has `quorum` answers, or by default R votes.
+    pub(crate) fn check_read(&self, quorum: Option<usize>) -> Result<(), Shortfall> {
+        let checked = self
+            .replica_count()
+            .check_against(quorum, self.read_quorum());
+        checked.map_err(|shortfall| Shortfall {
+            is_read: true,
+            ..shortfall
+        })
+    }
+
+    pub(crate) fn replica_count(&self) -> ReplicaCount {
+        let nodes = |reasons: &[Reason]| -> usize {
+            let counts = reasons
+                .iter()
+                .map(|&reason| count(&self.nodes, Vote::No(reason)));
+            counts.sum()
+        };
+        let full = nodes(&[Reason::Full]);
+        let key_full = nodes(&[Reason::KeyFull]);
+        let failing = nodes(&[Reason::Failing, Reason::Postponed]);
+        let refusing = nodes(&[
+            Reason::NewerVersion,
+            Reason::RateLimited,
+            Reason::TtlTooLong,
+            Reason::Clock,
+            Reason::Invalid,
+            Reason::Denied,
+            Reason::NotAdmitted,
+        ]);
+        let silent = nodes(&[Reason::Unreachable, Reason::NotJoined, Reason::PeersLost]);
+
+        let counted = self.votes(Vote::Yes);
+        let missing = self.replication_factor().saturating_sub(counted);
+        let pending = if self.has_ended {
+            0
+        } else {
+            self.votes(Vote::Pending).min(missing)
+        };
+
+        ReplicaCount {
+            replicas: count(&self.nodes, Vote::Yes),
+            subnets: self.counts_subnets.then_some(counted),
+            configured: self.configured,
+            replication_factor: self.replication_factor(),
+            is_majority_only: self.has_ended && counted < self.write_quorum(),
+            pending: saturate(pending),
+            full: saturate(full),
+            key_full: saturate(key_full),
+            failing: saturate(failing),
+            refusing: saturate(refusing),
+            unreachable: saturate(silent.min(missing - pending)),
+            cause: self.cause(),
+            newer: saturate(self.votes(Vote::No(Reason::NewerVersion))),
+        }
+    }
+
+    fn cause(&self) -> Option<Cause> {
+        let mut frequencies: BTreeMap<Reason, usize> = BTreeMap::new();
+        for vote in &self.votes {
+            if let Vote::No(reason) = *vote {
+                *frequencies.entry(reason).or_default() += 1;
+            }
+        }
+
+        // Abstentions that have lowered N are the cause only if no other node has a reason. Of
+        // equally frequent reasons, the first is the most specific.
+        let weight = |&(reason, frequency): &(Reason, usize)| {
+            let has_lowered = Vote::No(reason).abstains() && self.storing != usize::MAX;
+            (!has_lowered, frequency)
+        };
+        let (reason, _) = frequencies.into_iter().rev().max_by_key(weight)?;
+
+        Some(Cause {
+            reason,
+            nodes: saturate(count(&self.nodes, Vote::No(reason))),
+            kind: self.kind,
+            is_unanimous: self.are_peers_unanimous,
+        })
+    }
+}
+
+fn saturate(count: usize) -> u16 {
+    u16::try_from(count).unwrap_or(u16::MAX)
+}
+
+#[cfg(test)]
+mod tests;

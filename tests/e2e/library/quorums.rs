@@ -1,0 +1,648 @@
+//! The quorum rule among whole nodes, in virtual time with a round trip of 100 ms.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kad_core::Verdict;
+use kad_core::protocol::{Coverage, Found, Rejection, Request, Response};
+use kad_core::record::next_key_value;
+use kad_net::wire::{Codec, Scope};
+use kad_net::{Reply as _, Transport as _};
+use kad_node::operations::KeyOutcome;
+use kad_node::testing::{self, Network};
+use kad_node::{
+    Builder, Change, Contact, Decision, Entry, Key, Kind, NetworkKind, Node, NodeId, Record,
+    RecordError, RecordOrigin, RecordType as _, Stored, Validator, topic_key,
+};
+
+use super::operations::assert_fails;
+use super::operations::drivers::{
+    KINDS, LATENCY, Note, Read, Write, address, builder, describe, get, put,
+};
+use crate::support::{HOUR, MINUTE, contact, keypair, leases, noise, replicas, socket};
+
+const TYPED: Kind = Kind::Application(Note::ID);
+
+/// A validator that is a function.
+struct Rule(fn(&Entry, RecordOrigin) -> Decision);
+
+impl Validator for Rule {
+    async fn validate(&self, entry: &Entry, origin: RecordOrigin) -> Decision {
+        self.0(entry, origin)
+    }
+}
+
+const REFUSE_ALL: Rule = Rule(|_, _| Decision::refuse("no"));
+
+/// Starts nodes, and lets them finish their first repair.
+async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {
+    network.set_latency(LATENCY..=LATENCY);
+    let nodes = network.start_many(count, builder).await.unwrap();
+    network.sleep(MINUTE).await;
+    nodes
+}
+
+/// Checks that writes of each kind fail with this cause, singly and in bulk.
+async fn assert_writes_fail(node: &Node, cause: &str) {
+    for kind in KINDS {
+        assert_fails(put(node, Write::new(kind, "failed")).await, cause);
+    }
+
+    let check = |one: KeyOutcome<Stored>| {
+        assert_fails(one.outcome.map_err(|error| describe(&error)), cause);
+    };
+    let names = ["x", "y"];
+    let values = node.immutable().put_many(names).on_outcome(check);
+    let providers = node
+        .providers()
+        .announce_many(names.map(topic_key))
+        .on_outcome(check);
+    let typed = node
+        .records::<Note>()
+        .put_many(names.map(|name| (name, name)))
+        .on_outcome(check);
+    for report in [values.await, providers.republish().await, typed.await] {
+        assert_eq!(report.unwrap().failed, 2);
+    }
+    let unchecked = node.immutable().put_many(names).await;
+    assert_fails(unchecked.map_err(|error| describe(&error)), cause);
+    assert_eq!(leases(node).await, []);
+
+    for deletion in [
+        node.delete("x").await,
+        node.signed().delete("x").await,
+        node.providers().withdraw(topic_key("x")).await,
+    ] {
+        assert_fails(deletion.map_err(|error| describe(&error)), cause);
+    }
+}
+
+/// Checks that `reader` finds a new record of each kind. Returns the fewest replicas.
+async fn put_and_get(writer: &Node, reader: &Node, name: &str) -> usize {
+    let mut fewest = usize::MAX;
+    for kind in KINDS {
+        fewest = fewest.min(put(writer, Write::new(kind, name)).await.unwrap());
+        assert_eq!(
+            get(reader, kind, name).await,
+            Ok(Read::confirmed(name)),
+            "{kind}"
+        );
+    }
+    fewest
+}
+
+#[test]
+fn all_writes_fail_on_a_node_that_has_lost_its_network_also_after_a_restart() {
+    for kind in [
+        NetworkKind::Open,
+        NetworkKind::Private,
+        NetworkKind::Cluster,
+    ] {
+        testing::run(1, async |network| {
+            let nodes = start(&network, 8, builder().network_kind(kind)).await;
+            network.partition([&nodes[0]]);
+            assert_writes_fail(&nodes[0], "quorum not met: 1 of").await;
+            network.sleep(10 * MINUTE).await;
+            assert_writes_fail(&nodes[0], "quorum not met: 1 of").await;
+
+            // Without other running nodes, the restart gets no bootstrap nodes.
+            for node in &nodes[1..] {
+                network.crash(node).await;
+            }
+            let restarted = network.restart(&nodes[0]).await.unwrap();
+            assert_writes_fail(&restarted, "quorum not met: 1 of").await;
+        });
+    }
+}
+
+#[test]
+fn a_write_that_all_validators_refuse_or_postpone_fails_and_says_so() {
+    let cases = [
+        (
+            REFUSE_ALL,
+            "the validator or the deny list of 24 nodes refuses it",
+        ),
+        (
+            Rule(|_, _| Decision::Later),
+            "24 validators have postponed it",
+        ),
+    ];
+    for (rule, cause) in cases {
+        testing::run(2, async |network| {
+            start(&network, 24, builder().validator(rule)).await;
+            assert_writes_fail(&network.start(builder()).await.unwrap(), cause).await;
+        });
+    }
+}
+
+#[test]
+fn a_type_that_peers_lack_or_limit_is_named_as_the_cause() {
+    testing::run(3, async |network| {
+        start(&network, 6, Node::builder()).await;
+        let writer = network.start(builder()).await.unwrap();
+        let cause = "no peer stores records of type 16";
+        assert_fails(get(&writer, TYPED, "a").await, cause);
+        assert_fails(put(&writer, Write::new(TYPED, "a")).await, cause);
+        assert_eq!(
+            get(&writer, TYPED, "a").await,
+            Ok(Read::Unconfirmed("a".into()))
+        );
+
+        start(&network, 3, Node::builder().record_type(Note(HOUR))).await;
+        assert_fails(
+            put(&writer, Write::new(TYPED, "b")).await,
+            "the TTL exceeds the limit of 3 peers",
+        );
+    });
+}
+
+#[test]
+fn the_small_side_of_a_cluster_confirms_nothing_and_its_watches_report_the_partition() {
+    testing::run(4, async |network| {
+        let cluster = || builder().network_kind(NetworkKind::Cluster);
+        let nodes = start(&network, 5, cluster()).await;
+        put_and_get(&nodes[0], &nodes[4], "old").await;
+        let mut watch = nodes[4].watch("old").unwrap();
+        assert!(matches!(watch.next().await, Some(Ok(Change::Written(_)))));
+
+        network.partition(&nodes[..3]);
+        put_and_get(&nodes[0], &nodes[1], "new").await;
+        let cause = "quorum not met: 2 of 3 answers (3 nodes are unreachable)";
+        for pause in [Duration::ZERO, 5 * MINUTE] {
+            network.sleep(pause).await;
+            for kind in KINDS {
+                assert_fails(get(&nodes[4], kind, "new").await, cause);
+            }
+            for &kind in &KINDS[1..] {
+                assert_eq!(
+                    get(&nodes[4], kind, "old").await,
+                    Ok(Read::Unconfirmed("old".into()))
+                );
+            }
+        }
+        assert_writes_fail(&nodes[4], "3 nodes are unreachable").await;
+
+        // A new client has never met the other machines.
+        let client = cluster()
+            .mode(kad_node::ModePolicy::Client)
+            .bootstrap(socket(&nodes[4]));
+        let client = network.spawn_at(address(0), client).await.unwrap();
+        assert_fails(get(&client, Kind::KeyValue, "new").await, cause);
+
+        let item = tokio::time::timeout(MINUTE, watch.next()).await.unwrap();
+        assert_fails(item.unwrap().map_err(|error| describe(&error)), cause);
+        network.heal();
+        network.sleep(2 * MINUTE).await;
+        assert!(matches!(watch.next().await, Some(Ok(Change::Recovered))));
+    });
+}
+
+#[test]
+fn one_of_two_nodes_is_alone_after_a_shutdown_of_the_other_but_not_after_a_crash() {
+    for kind in [NetworkKind::Open, NetworkKind::Private] {
+        for (gone, left) in [(0, 1), (1, 0)] {
+            testing::run(5, async |network| {
+                let nodes = start(&network, 2, builder().network_kind(kind)).await;
+                nodes[gone].shutdown().await.unwrap();
+                put_and_get(&nodes[left], &nodes[left], "a").await;
+                network.sleep(10 * MINUTE).await;
+                put_and_get(&nodes[left], &nodes[left], "b").await;
+
+                let returned = network.restart(&nodes[gone]).await.unwrap();
+                network.sleep(MINUTE).await;
+                network.crash(&returned).await;
+                assert!(nodes[left].put("c", "c").await.is_err());
+                network.sleep(50 * MINUTE).await;
+                assert!(nodes[left].put("c", "c").await.is_err());
+
+                // Only the node without a bootstrap node is alone again.
+                network.sleep(15 * MINUTE).await;
+                assert_eq!(nodes[left].put("c", "c").await.is_ok(), left == 0);
+            });
+        }
+    }
+}
+
+#[test]
+fn a_node_without_a_store_does_not_take_one_server_for_the_network() {
+    for kind in [NetworkKind::Private, NetworkKind::Cluster] {
+        for kept in 0..3 {
+            testing::run(5, async |network| {
+                let servers = start(&network, 3, builder().network_kind(kind)).await;
+                let laptop = start(&network, 1, builder().network_kind(kind).stores(false)).await;
+                put_and_get(&laptop[0], &laptop[0], "a").await;
+
+                // The new client does not know the kind of its network.
+                let client = builder()
+                    .network_kind(NetworkKind::Private)
+                    .mode(kad_node::ModePolicy::Client)
+                    .bootstrap(socket(&servers[kept]));
+                network.partition(
+                    servers
+                        .iter()
+                        .filter(|server| server.id() != servers[kept].id()),
+                );
+                for _ in 0..30 {
+                    assert_fails(get(&laptop[0], Kind::KeyValue, "b").await, "1 of 2 answers");
+                    network.sleep(Duration::from_secs(1)).await;
+                }
+                let client = network.spawn_at(address(0), client).await.unwrap();
+                assert_fails(get(&client, Kind::KeyValue, "b").await, "1 of 2 answers");
+            });
+        }
+    }
+}
+
+#[test]
+fn each_watch_on_the_small_side_of_a_cluster_reports_the_partition() {
+    testing::run(1, async |network| {
+        let nodes = start(&network, 11, builder().network_kind(NetworkKind::Cluster)).await;
+        nodes[0].put("a", "a").await.unwrap();
+        let mut watches = Vec::new();
+        // Most watches subscribe only on the side that loses its quorum later.
+        network.partition(&nodes[1..6]);
+        for node in &nodes[6..] {
+            let mut watch = node.watch("a").unwrap();
+            watch.next().await.unwrap().unwrap();
+            watches.push(watch);
+        }
+
+        network.partition(&nodes[..6]);
+        for watch in &mut watches {
+            let item = tokio::time::timeout(2 * MINUTE, watch.next())
+                .await
+                .unwrap();
+            assert_fails(
+                item.unwrap().map_err(|error| describe(&error)),
+                "5 of 6 answers",
+            );
+        }
+    });
+}
+
+#[test]
+fn a_failed_put_makes_the_node_join_again_without_its_backoff() {
+    testing::run(5, async |network| {
+        let node = network
+            .start(builder().bootstrap(address(0)))
+            .await
+            .unwrap();
+        node.put("a", "local").quorum(1).await.unwrap();
+        let health = node.diagnostics().health().await.unwrap();
+        assert!(
+            health
+                .problems
+                .iter()
+                .any(|problem| problem.to_string().contains("cut off"))
+        );
+
+        network.sleep(4 * MINUTE).await;
+        network.spawn_at(address(0), builder()).await.unwrap();
+        let began = network.elapsed();
+        while node.put("a", "shared").await.is_err() {
+            network.sleep(Duration::from_secs(1)).await;
+        }
+        assert!(network.elapsed() - began < Duration::from_secs(10));
+    });
+}
+
+#[test]
+fn a_restarted_node_counts_again_within_a_second() {
+    testing::run(5, async |network| {
+        let mut nodes = start(&network, 2, builder().network_kind(NetworkKind::Cluster)).await;
+        for restarted in [0, 1, 0, 1] {
+            nodes[restarted].shutdown().await.unwrap();
+            nodes[restarted] = network.restart(&nodes[restarted]).await.unwrap();
+            network.sleep(Duration::from_secs(1)).await;
+            put_and_get(&nodes[1 - restarted], &nodes[restarted], "a").await;
+        }
+    });
+}
+
+#[test]
+fn a_bulk_write_may_repeat_its_records() {
+    testing::run(5, async |network| {
+        let nodes = start(&network, 3, builder()).await;
+        nodes[0].immutable().put_many(["a"; 40]).await.unwrap();
+        nodes[0]
+            .immutable()
+            .put_many(["b"; 40])
+            .republish()
+            .await
+            .unwrap();
+        nodes[0]
+            .providers()
+            .announce_many([topic_key("c"); 5])
+            .await
+            .unwrap();
+    });
+}
+
+#[test]
+fn a_shutdown_waits_for_the_remaining_replicas_of_a_write() {
+    testing::run(6, async |network| {
+        let nodes = start(&network, 8, builder()).await;
+        let stored = nodes[0]
+            .immutable()
+            .put(noise(1, 100_000))
+            .quorum(1)
+            .await
+            .unwrap();
+        assert!(stored.replicas.pending > 0 && !stored.replicas.is_degraded());
+        nodes[0].shutdown().await.unwrap();
+        assert_eq!(replicas(&nodes[1..], stored.key).await, 7);
+    });
+}
+
+#[test]
+fn a_record_that_the_20_closest_nodes_have_refused_is_found() {
+    testing::run(7, async |network| {
+        let mut keys = Vec::from_iter((0..45).map(keypair));
+        keys.sort_by_key(|key| key.node_id().distance(topic_key("a")));
+        let mut nodes = Vec::new();
+        for (rank, key) in keys.into_iter().enumerate() {
+            let builder = if rank < 20 {
+                builder().validator(REFUSE_ALL)
+            } else {
+                builder()
+            };
+            nodes.push(network.start(builder.keypair(key)).await.unwrap());
+        }
+        network.sleep(MINUTE).await;
+        put_and_get(&nodes[43], &nodes[44], "a").await;
+    });
+}
+
+#[test]
+fn holders_without_space_for_a_newer_version_do_not_confirm_the_old_version() {
+    testing::run(8, async |network| {
+        let private = || builder().network_kind(NetworkKind::Private);
+        let full = start(&network, 20, private().max_storage(40_000)).await;
+        for key in ["a", "b", "c"] {
+            full[0]
+                .put(key, "old")
+                .ttl(HOUR)
+                .wait_for_all()
+                .await
+                .unwrap();
+        }
+
+        let added = start(&network, 12, private()).await;
+        let value = noise(1, 60_000);
+        for key in ["a", "b", "c"] {
+            let stored = added[0].put(key, &value).await.unwrap();
+            assert!(stored.replicas.is_majority_only, "{}", stored.replicas);
+            for reader in &full {
+                assert_eq!(
+                    reader.get(key).await.unwrap().unwrap().version,
+                    stored.version
+                );
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn records_are_found_directly_after_100_nodes_have_joined_three() {
+    testing::run(9, async |network| {
+        let first = start(&network, 3, builder()).await;
+        let names = Vec::from_iter((0..8).map(|number| number.to_string()));
+        for name in &names {
+            put_and_get(&first[0], &first[1], name).await;
+        }
+
+        let mut joined = Vec::new();
+        for number in 0..100 {
+            let builder = builder().bootstrap(socket(&first[0]));
+            joined.push(network.spawn_at(address(number), builder).await.unwrap());
+        }
+        for (reader, name) in joined.iter().step_by(12).zip(&names) {
+            for kind in KINDS {
+                assert_eq!(
+                    get(reader, kind, name).await,
+                    Ok(Read::confirmed(name)),
+                    "{kind} at {:?}",
+                    network.elapsed()
+                );
+            }
+            network.sleep(Duration::from_secs(3)).await;
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn no_operation_fails_after_40_percent_of_120_nodes_have_died() {
+    testing::run(10, async |network| {
+        let nodes = start(&network, 120, builder()).await;
+        put_and_get(&nodes[0], &nodes[1], "before").await;
+        for node in &nodes[..48] {
+            network.disconnect(node);
+        }
+
+        for (number, pair) in nodes[48..].chunks(6).enumerate() {
+            put_and_get(&pair[0], &pair[1], &number.to_string()).await;
+            assert_eq!(
+                get(&pair[2], KINDS[number % 5], "before").await,
+                Ok(Read::confirmed("before"))
+            );
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn the_120_servers_in_one_subnet_get_quorums_of_nodes_also_beside_a_stranger() {
+    testing::run(11, async |network| {
+        network.set_latency(LATENCY..=LATENCY);
+        let host = |number| SocketAddr::from(([21, 0, 0, number], 4000));
+        let mut nodes = vec![network.spawn_at(host(1), builder()).await.unwrap()];
+        for number in 2..=120 {
+            let node = network
+                .spawn_at(host(number), builder().bootstrap(host(1)))
+                .await
+                .unwrap();
+            node.joined().await.unwrap();
+            nodes.push(node);
+        }
+
+        for round in ["alone", "beside a stranger"] {
+            network.sleep(MINUTE).await;
+            for (number, group) in nodes.chunks(6).enumerate() {
+                let replicas =
+                    put_and_get(&group[0], &group[1], &format!("{round} {number}")).await;
+                assert!(replicas > 10, "{round}: {replicas}");
+
+                let stored = group[2]
+                    .put(format!("shared {}", number % 4), round)
+                    .await
+                    .unwrap();
+                let pair = group[3]
+                    .get(format!("shared {}", number % 4))
+                    .await
+                    .unwrap()
+                    .unwrap();
+                assert_eq!((pair.version, pair.is_confirmed), (stored.version, true));
+            }
+            let refusal = Verdict::Refused(RecordError::Denied);
+            hostile_ids(&network, &nodes, Key::default(), 1, refusal, None).await;
+        }
+    });
+}
+
+/// Starts ids next to a key at one address. They name each other, answer each STORE with `verdict`,
+/// and each FIND_VALUE for its slot with `record`.
+async fn hostile_ids(
+    network: &Network,
+    victims: &[Node],
+    key: Key,
+    count: u16,
+    verdict: Verdict,
+    record: Option<Record>,
+) {
+    let [a, b, c, _] = key.to_limbs();
+    let ids = Vec::from_iter((0..count).map(|number| {
+        let address = SocketAddr::from(([66, 0, 0, 1], 4000 + number));
+        Contact::new(NodeId::from_limbs([a, b, c, number.into()]), address)
+    }));
+
+    for (index, own) in ids.iter().enumerate() {
+        let transport = std::sync::Arc::new(network.add_transport(own.id, own.address));
+        let codec = Codec::new(victims[0].rules().clone(), Scope::Any);
+        let now = network.now();
+        let ping = codec.encode_request(now, false, &Request::Ping).unwrap();
+        let others = Vec::from_iter(ids.iter().skip(index + 1).take(25).copied());
+        let record = record.clone();
+        let server = transport.clone();
+
+        tokio::spawn(async move {
+            while let Some(inbound) = server.accept().await {
+                let closer = others.clone();
+                let response = match codec.decode_request(now, inbound.frame).unwrap().request {
+                    Request::Ping => Response::Pong {
+                        unix: now,
+                        observed: inbound.from.address,
+                        version: None,
+                    },
+                    Request::FindNode { .. } => Response::Nodes {
+                        closer,
+                        peer_record: None,
+                    },
+                    Request::FindValue(query) => {
+                        let is_wanted = |record: &Record| {
+                            (record.key(), record.kind()) == (query.key, query.kind)
+                        };
+                        let found =
+                            Vec::from_iter(record.clone().filter(is_wanted).map(Found::Record));
+                        Response::Values {
+                            found,
+                            next: None,
+                            coverage: Coverage::Full,
+                            closer,
+                        }
+                    }
+                    Request::Store { entries, .. } => Response::Stored {
+                        verdicts: vec![verdict; entries.len()],
+                        closer,
+                    },
+                    _ => Response::Rejected(Rejection::Unsupported),
+                };
+                inbound
+                    .reply
+                    .send(codec.encode_response(now, &response).unwrap())
+                    .await;
+            }
+        });
+        if index == 0 {
+            for victim in victims {
+                transport
+                    .request(&contact(victim), ping.clone())
+                    .await
+                    .unwrap();
+            }
+        }
+    }
+    network.sleep(Duration::from_secs(1)).await;
+}
+
+/// A version of the pair `a` that a stranger signs now.
+fn pair(node: &Node, value: &str) -> Record {
+    let version = next_key_value(
+        None,
+        b"a",
+        Some(value.as_bytes()),
+        HOUR,
+        node.rules(),
+        node.now(),
+    );
+    Record::key_value(&keypair(1), &version, node.rules(), node.now()).unwrap()
+}
+
+#[test]
+fn the_ids_of_one_address_neither_fail_writes_nor_confirm_stale_reads() {
+    attack_by_votes(&[(3, 25)]);
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn the_ids_of_one_address_decide_nothing_whatever_their_number() {
+    attack_by_votes(&[(3, 5), (3, 100), (5, 40), (12, 100)]);
+}
+
+/// Tries each verdict with these numbers of honest nodes and of hostile ids.
+fn attack_by_votes(sizes: &[(usize, u16)]) {
+    let verdicts = [
+        Verdict::Stored,
+        Verdict::RateLimited,
+        Verdict::Stale { current: u64::MAX },
+        Verdict::Refused(RecordError::Denied),
+        Verdict::Refused(RecordError::UnknownKind),
+    ];
+    for &(honest, ids) in sizes {
+        for verdict in verdicts {
+            testing::run(12, async |network| {
+                let nodes = start(&network, honest, builder()).await;
+                let stale = pair(&nodes[0], "stale");
+                hostile_ids(&network, &nodes, stale.key(), ids, verdict, Some(stale)).await;
+
+                for writer in &nodes[..3] {
+                    put_and_get(writer, &nodes[honest - 1], "a").await;
+                    writer.signed().put("swap", "x").expected(0).await.unwrap();
+                    let bulk = writer.immutable().put_many(["a", "b"]).await.unwrap();
+                    assert_eq!(bulk.failed, 0, "{honest} nodes, {ids} ids, {verdict:?}");
+                }
+
+                network.partition(&nodes[1..]);
+                assert!(!nodes[0].get("a").await.unwrap().unwrap().is_confirmed);
+            });
+        }
+    }
+}
+
+#[test]
+fn one_id_with_a_version_that_validators_postpone_blocks_no_key() {
+    testing::run(13, async |network| {
+        let epochs = Rule(|entry, _| {
+            if entry.value == "epoch 999" {
+                Decision::Later
+            } else {
+                Decision::Accept
+            }
+        });
+        let nodes = start(&network, 25, builder().validator(epochs)).await;
+        let future = pair(&nodes[0], "epoch 999");
+        hostile_ids(
+            &network,
+            &nodes,
+            future.key(),
+            1,
+            Verdict::Stored,
+            Some(future),
+        )
+        .await;
+
+        assert_eq!(nodes[0].get("a").await.unwrap(), None);
+        put_and_get(&nodes[0], &nodes[1], "a").await;
+    });
+}
