@@ -238,7 +238,11 @@ impl<A: Address> Query<A> {
 
     /// A contact may not be dialled yet. Returns whether the query asks it later.
     pub(crate) fn defer(&mut self, id: NodeId) -> bool {
-        self.lookup.as_mut().is_some_and(|lookup| lookup.defer(id))
+        let is_deferred = self.lookup.as_mut().is_some_and(|lookup| lookup.defer(id));
+        if is_deferred {
+            self.task.as_dyn_mut().on_deferred(id);
+        }
+        is_deferred
     }
 
     /// A contact must not be dialled at the address that other peers have named.

@@ -161,11 +161,17 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn absence(&self) -> Option<Reason> {
         let is_contact = |id| self.table.get(id).is_some();
         let mut storing_nodes = self.storing_nodes().iter();
-        if storing_nodes.all(|node| is_contact(node.contact.id)) {
-            self.membership.absence(is_contact, self.now.monotonic)
-        } else {
-            Some(Reason::PeersLost)
+        if !storing_nodes.all(|node| is_contact(node.contact.id)) {
+            return Some(Reason::PeersLost);
         }
+
+        // After its first repair, a node has the list of its cluster. A peer that is not on the list
+        // was replaced, or stores nothing.
+        if self.config.network_kind == NetworkKind::Cluster && self.join.records == Records::Fetched
+        {
+            return None;
+        }
+        self.membership.absence(is_contact, self.now.monotonic)
     }
 
     /// Whether this node has no contact, and is not [alone](crate::quorum). Its writes then fail,

@@ -387,6 +387,10 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         self.replicas.on_failure(id)
     }
 
+    fn on_deferred(&mut self, id: NodeId) {
+        self.replicas.remove_unasked(id);
+    }
+
     fn on_late(&mut self, id: NodeId) {
         self.replicas.on_late(id);
     }

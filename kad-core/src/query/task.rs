@@ -40,6 +40,9 @@ pub(crate) trait QueryTask<A: Address> {
         false
     }
 
+    /// A request was not sent, because of a dial limit. The lookup may or may not ask its peer later.
+    fn on_deferred(&mut self, _: NodeId) {}
+
     /// The response of a peer is late, but the query still waits for it.
     fn on_late(&mut self, _: NodeId) {}
 

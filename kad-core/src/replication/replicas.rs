@@ -218,6 +218,13 @@ impl<A: Address> Replicas<A> {
         }
     }
 
+    /// Removes a node whose first message was not sent. Other nodes would wait to fetch the value
+    /// from it.
+    pub(crate) fn remove_unasked(&mut self, node: NodeId) {
+        self.replicas
+            .retain(|replica| replica.node.id != node || replica.has_answered);
+    }
+
     /// A node has answered. It counts for the subnet of this address, and not for those that other
     /// peers have named.
     pub(crate) fn set_verified(&mut self, node: &Contact<A>) {
