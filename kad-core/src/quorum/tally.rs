@@ -131,7 +131,9 @@ impl Poll<'_> {
     }
 
     /// Counts the votes on a record that has `configured` replicas in a large network.
-    pub(crate) fn tally(self, kind: Kind, configured: usize, has_ended: bool) -> Tally {
+    pub(crate) fn tally(mut self, kind: Kind, configured: usize, has_ended: bool) -> Tally {
+        self.remove_former_machines();
+
         let voters = self.voters;
         let is_open = voters.network == NetworkKind::Open;
         let mut nodes: Vec<Vote> = self.peers.values().map(|&(_, vote)| vote).collect();
@@ -194,6 +196,23 @@ impl Poll<'_> {
             nodes,
             votes,
         }
+    }
+
+    /// A small cluster knows its size. Silent contacts beyond that size were replaced or store
+    /// nothing, and have yet to leave the routing table.
+    fn remove_former_machines(&mut self) {
+        let size = self.voters.cluster_size;
+        if self.voters.network != NetworkKind::Cluster || !(2..=self.voters.k).contains(&size) {
+            return;
+        }
+
+        let votes = self.peers.values().map(|&(_, vote)| vote).chain(self.local);
+        let storing = votes.filter(|&vote| vote != Vote::No(Reason::StoresNothing));
+        let surplus = storing.count().saturating_sub(size);
+        let silent = self
+            .peers
+            .extract_if(.., |_, (_, vote)| *vote == Vote::No(Reason::Unreachable));
+        silent.take(surplus).for_each(drop);
     }
 
     fn one_for_each_subnet(&self, has_ended: bool) -> Vec<Vote> {
