@@ -8,8 +8,8 @@ use super::store::{Deferred, Purpose};
 use crate::limits::source::Source;
 use crate::protocol::call::CallAnswer;
 use crate::protocol::message::{
-    Coverage, Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response,
-    Space, Want,
+    Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response, Space,
+    Want,
 };
 use crate::query::task::record_query;
 use crate::replication::summary::Segment;
@@ -85,7 +85,7 @@ impl<A: Address> Kademlia<A> {
                 let response = Response::Values {
                     found: Vec::new(),
                     next: None,
-                    coverage: Coverage::Full,
+                    coverage: self.coverage(query.kind),
                     closer: Vec::new(),
                 };
                 return self.respond(reply_to, response);
@@ -93,7 +93,9 @@ impl<A: Address> Kademlia<A> {
             Request::FindValue(query) => (Deferred::FindValue(query), StoreOp::get(query)),
             Request::Space | Request::Forget { .. } => {
                 let source = Source::of(&from);
-                (Deferred::Space, StoreOp::Space { source })
+                let count = self.count_to_report(&from, client_mode);
+                let storing_nodes = u8::try_from(count).unwrap_or(u8::MAX);
+                (Deferred::Space { storing_nodes }, StoreOp::Space { source })
             }
             Request::Store {
                 entries,
@@ -167,16 +169,19 @@ impl<A: Address> Kademlia<A> {
                 Response::Compared { differences }
             }
             (Deferred::Fetch, StoreReply::Fetched { records, .. }) => Response::Fetched { records },
-            (Deferred::Space, StoreReply::Space(free)) => {
-                let storing_nodes = u8::try_from(self.count_to_report()).unwrap_or(u8::MAX);
+            (Deferred::Space { storing_nodes }, StoreReply::Space(free)) => {
                 Response::Space(Space {
                     free,
                     storing_nodes,
                 })
             }
-            (Deferred::FindValue(_) | Deferred::Compare | Deferred::Fetch | Deferred::Space, _) => {
-                self.reject(Rejection::Busy)
-            }
+            (
+                Deferred::FindValue(_)
+                | Deferred::Compare
+                | Deferred::Fetch
+                | Deferred::Space { .. },
+                _,
+            ) => self.reject(Rejection::Busy),
         }
     }
 

@@ -49,7 +49,9 @@ pub(super) enum Deferred {
     Compare,
     Fetch,
     /// A SPACE or FORGET.
-    Space,
+    Space {
+        storing_nodes: u8,
+    },
 }
 
 /// A STORE that has passed admission.

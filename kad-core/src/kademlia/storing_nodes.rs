@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use crate::lookup::Seed;
 use crate::protocol::message::{Coverage, Rejection, Request, Response};
+use crate::quorum::majority;
 use crate::quorum::membership::VANISHED_FOR;
 use crate::replication::storing_nodes::{StoringNode, StoringNodes};
 use crate::{Address, Contact, Duration, Event, NetworkKind, NodeId, Verdict};
@@ -105,23 +106,35 @@ impl<A: Address> Kademlia<A> {
             NetworkKind::Cluster => self.count_storing_nodes(),
             NetworkKind::Private | NetworkKind::Open => 0,
         };
-        // A report still holds after its peer has failed, as this node may be on the small side
-        // now.
-        let reported = self
-            .storing_nodes
-            .reported()
-            .filter(|_| self.relies_on_peers());
-        reported.map_or(own, |(count, _)| count.max(own))
+        match self.held_count() {
+            Some(count) if self.relies_on_peers() => count.max(own),
+            _ => own,
+        }
     }
 
-    /// The number in a response to SPACE. A node that is cut off is not a quorum for its clients
-    /// either.
-    pub(super) fn count_to_report(&self) -> usize {
+    /// The number in a response to SPACE. It omits the requester, which adds itself if it stores:
+    /// a new machine cannot know whether this node counts it already.
+    pub(super) fn count_to_report(&self, requester: &Contact<A>, is_client: bool) -> usize {
+        let is_private = self.config.network_kind == NetworkKind::Private;
         let count = self.count_for_peers();
-        let is_cut_off = count == 1
-            && self.config.network_kind == NetworkKind::Private
-            && self.absence().is_some();
-        count + usize::from(is_cut_off)
+
+        // A node that is cut off is not a quorum for its clients either.
+        let is_missing = |node: &StoringNode<A>| node.contact.id != requester.id;
+        if count == 1
+            && is_private
+            && (self.absence().is_some() || self.absent_nodes().any(is_missing))
+        {
+            return 2;
+        }
+
+        match self.storing_nodes.entry_of(requester) {
+            Some(id) if !is_private || self.is_answering(id) => count.saturating_sub(1),
+            // A node that stores nothing does not pass the number on.
+            None if is_client || self.membership.is_released(requester.id) => {
+                self.count_storing_nodes()
+            }
+            _ => count,
+        }
     }
 
     /// The number of storing nodes that a peer counts, and that this storing node has never met: they
@@ -132,7 +145,7 @@ impl<A: Address> Kademlia<A> {
         }
         let others = self.storing_nodes.count_met(self.now.monotonic);
         let met = others + usize::from(self.holder_id().is_some());
-        self.count_of_peers().unwrap_or(0).saturating_sub(met)
+        self.held_count().unwrap_or(0).saturating_sub(met)
     }
 
     /// Whether this node counts from its own list, and absent nodes count.
@@ -142,8 +155,17 @@ impl<A: Address> Kademlia<A> {
 
     /// The greatest number of storing nodes that an answering peer has reported.
     pub(super) fn count_of_peers(&self) -> Option<usize> {
-        let (count, peer) = self.storing_nodes.reported()?;
-        self.is_answering(peer).then_some(count)
+        let others = self
+            .storing_nodes
+            .greatest_report(|id| self.is_answering(id))?;
+        Some(others + usize::from(self.holder_id().is_some()))
+    }
+
+    /// The greatest number of storing nodes that any peer has reported. A report holds after its peer
+    /// has failed, as this node may be on the small side of a partition now.
+    fn held_count(&self) -> Option<usize> {
+        let others = self.storing_nodes.greatest_report(|_| true)?;
+        Some(others + usize::from(self.holder_id().is_some()))
     }
 
     /// A node that stores nothing is not notified when a machine leaves, and a new client has met no
@@ -170,6 +192,12 @@ impl<A: Address> Kademlia<A> {
             Response::Rejected(_) => return,
             Response::Stored { verdicts, .. } => verdicts.iter().any(Verdict::is_acknowledgement),
             Response::Space(_) | Response::Compared { .. } => true,
+            // A machine that votes on a read must count towards N, or it would take the place of
+            // an absent machine.
+            Response::Values { .. } => {
+                self.config.network_kind == NetworkKind::Cluster
+                    && self.storing_nodes().len() < self.config.k
+            }
             _ => false,
         };
         if is_storing {
@@ -183,14 +211,43 @@ impl<A: Address> Kademlia<A> {
             self.emit(Event::StoringNodesChanged);
         }
         if let Response::Space(space) = response {
-            // The greatest number holds until its peer fails or reports another one.
-            let count = usize::from(space.storing_nodes);
-            let holds = |(most, peer): (usize, NodeId)| {
-                most >= count && peer != from.id && self.is_answering(peer)
-            };
-            if !self.storing_nodes.reported().is_some_and(holds) {
-                self.storing_nodes.set_reported(count, from.id);
-            }
+            self.on_count_reported(from.id, space.storing_nodes);
+        }
+    }
+
+    /// Takes the number of storing nodes that a peer counts.
+    fn on_count_reported(&mut self, peer: NodeId, count: u8) {
+        let is_cluster = self.config.network_kind == NetworkKind::Cluster;
+        let relies_on_peers = self.relies_on_peers();
+        let held = self.held_count();
+        let previous = self.storing_nodes.greatest_report(|id| id == peer);
+
+        // A machine that first appears while all known machines are absent may never have met them.
+        let is_stranger = is_cluster && previous.is_none() && self.count_of_peers().is_none();
+        if relies_on_peers
+            && is_stranger
+            && held.is_some_and(|held| usize::from(count) < majority(held))
+        {
+            return;
+        }
+
+        // An absent peer cannot report a removal, so a peer that knew of as many machines speaks for
+        // it. A node that stores nothing is not notified of removals, so there any peer speaks for
+        // the machines on the list.
+        let limit = if !is_cluster {
+            Some(usize::MAX)
+        } else if relies_on_peers {
+            previous.max(Some(self.storing_nodes().len()))
+        } else {
+            previous
+        };
+        let absent = Vec::from_iter(self.absent_nodes().map(|node| node.contact.id));
+        self.storing_nodes.set_report(peer, count, |node| {
+            absent.contains(&node.contact.id) && Some(node.reported.into()) <= limit
+        });
+
+        if is_cluster && self.held_count() != held {
+            self.emit(Event::StoringNodesChanged);
         }
     }
 
@@ -252,7 +309,8 @@ impl<A: Address> Kademlia<A> {
         } else {
             self.count_for_peers()
         };
-        let is_settled = self.count_of_peers().is_some_and(|count| count <= own);
+        let is_settled = self.held_count().is_some_and(|count| count <= own)
+            && !self.storing_nodes.has_changed_lately(self.now.monotonic);
         // A node that stores nothing is not notified of new machines, so it keeps asking one peer.
         let wanted = if is_settled {
             usize::from(relies_on_peers)
@@ -270,11 +328,11 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A node that stores nothing has no other way to learn that a small cluster has grown.
+    /// A new machine of a small cluster counts from its answer on, and not only from the next repair.
     pub(super) fn ask_new_contact_for_count(&mut self, contact: Contact<A>) {
         let is_small_cluster =
             self.config.network_kind == NetworkKind::Cluster && self.table.len() <= self.config.k;
-        if is_small_cluster && self.relies_on_peers() {
+        if is_small_cluster {
             self.ask_for_count(contact);
         }
     }

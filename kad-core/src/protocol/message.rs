@@ -109,7 +109,7 @@ pub struct Space {
     /// Bytes of new records that the node would accept from the requester now.
     pub free: u64,
     /// The number of storing nodes that the node counts in a cluster, including itself
-    /// and unreachable ones; 1 in an open network.
+    /// and unreachable nodes, but not the requester; 1 in an open network.
     pub storing_nodes: u8,
 }
 

@@ -3,6 +3,9 @@
 //! A routing table drops a machine seconds after it fails. If writes then wanted fewer replicas,
 //! the last machine of three would acknowledge a single replica. So a node counts until it has
 //! left, the operator names it as gone, or another node answers at its address.
+//!
+//! A node has not met the machines that have been down since it was set up. So each entry also
+//! has the number of machines that its peer has reported, which outlasts a partition and a restart.
 
 use alloc::vec::Vec;
 
@@ -12,8 +15,8 @@ use crate::{Address, Contact, Duration, Instant, NodeId, Now, UnixTime};
 /// Beyond k, their number has no effect.
 pub const MAX_STORING_NODES: usize = 2 * crate::protocol::message::MAX_CLOSER;
 
-/// For this time after a removal, a peer may not have learnt of it yet.
-const REMOVAL_DELAY: Duration = Duration::from_secs(60);
+/// For this time after a change of the list, a peer may not have learnt of the change yet.
+const CHANGE_DELAY: Duration = Duration::from_secs(60);
 
 /// A machine of a cluster that stores records for others.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,14 +25,17 @@ pub struct StoringNode<A> {
     pub contact: Contact<A>,
     /// When it last answered.
     pub last_seen: UnixTime,
+    /// The [number of storing nodes](crate::protocol::Space::storing_nodes) that it has last
+    /// reported, minus later removals; 0 without a report.
+    pub reported: u8,
 }
 
 /// The storing nodes that a node knows, without the node itself.
 #[derive(Debug)]
 pub(crate) struct StoringNodes<A> {
     nodes: Vec<StoringNode<A>>,
-    /// The number of storing nodes that a peer counts, and that peer.
-    reported: Option<(usize, NodeId)>,
+    /// Until this time, the reports of peers may lag behind the list.
+    changing_until: Instant,
     /// The number of nodes that were removed lately. A peer may count them until `removed_until`.
     removed: u16,
     removed_until: Instant,
@@ -42,7 +48,7 @@ impl<A: Address> StoringNodes<A> {
         nodes.truncate(MAX_STORING_NODES);
         Self {
             nodes,
-            reported: None,
+            changing_until: Instant::ZERO,
             removed: 0,
             removed_until: Instant::ZERO,
             share_addresses: false,
@@ -53,9 +59,27 @@ impl<A: Address> StoringNodes<A> {
         &self.nodes
     }
 
-    /// The number of storing nodes that a peer has reported, and that peer.
-    pub(crate) const fn reported(&self) -> Option<(usize, NodeId)> {
-        self.reported
+    /// The id under which a peer is on the list: its own id, or the id of the node that it is
+    /// about to replace.
+    pub(crate) fn entry_of(&self, peer: &Contact<A>) -> Option<NodeId> {
+        let mut contacts = self.nodes.iter().map(|node| &node.contact);
+        let entry = contacts.find(|known| {
+            known.id == peer.id || !self.share_addresses && known.address.overlaps(&peer.address)
+        });
+        entry.map(|known| known.id)
+    }
+
+    /// The greatest number that one of the selected peers has reported.
+    pub(crate) fn greatest_report(&self, is_selected: impl Fn(NodeId) -> bool) -> Option<usize> {
+        let selected = self
+            .nodes
+            .iter()
+            .filter(|node| node.reported > 0 && is_selected(node.contact.id));
+        selected.map(|node| node.reported.into()).max()
+    }
+
+    pub(crate) fn has_changed_lately(&self, now: Instant) -> bool {
+        now < self.changing_until
     }
 
     /// The number of other nodes that this node has met, and that a peer may count.
@@ -72,8 +96,18 @@ impl<A: Address> StoringNodes<A> {
         }
     }
 
-    pub(crate) const fn set_reported(&mut self, count: usize, peer: NodeId) {
-        self.reported = Some((count, peer));
+    /// Takes the report of a peer, which also limits the outdated reports of other peers.
+    pub(crate) fn set_report(
+        &mut self,
+        peer: NodeId,
+        count: u8,
+        is_outdated: impl Fn(&StoringNode<A>) -> bool,
+    ) {
+        for node in &mut self.nodes {
+            if node.contact.id == peer || node.reported > count && is_outdated(node) {
+                node.reported = count;
+            }
+        }
     }
 
     /// A peer has answered. `is_storing` says whether its response shows that it stores records.
@@ -83,26 +117,28 @@ impl<A: Address> StoringNodes<A> {
             node.contact.id != from.id && node.contact.address.overlaps(&from.address)
         };
         let has_replaced = !self.share_addresses && self.remove(now.monotonic, is_replaced);
-        let seen = StoringNode {
-            contact: from.clone(),
-            last_seen: now.unix,
-        };
+
         if let Some(known) = self
             .nodes
             .iter_mut()
             .find(|node| node.contact.id == from.id)
         {
-            return !core::mem::replace(known, seen)
-                .contact
-                .address
-                .overlaps(&from.address)
-                || has_replaced;
+            let has_moved = !known.contact.address.overlaps(&from.address);
+            known.contact = from.clone();
+            known.last_seen = now.unix;
+            return has_moved || has_replaced;
         }
+
         if is_storing {
             self.nodes
                 .sort_by_key(|node| core::cmp::Reverse(node.last_seen));
             self.nodes.truncate(MAX_STORING_NODES - 1);
-            self.nodes.push(seen);
+            self.nodes.push(StoringNode {
+                contact: from.clone(),
+                last_seen: now.unix,
+                reported: 0,
+            });
+            self.changing_until = now.monotonic + CHANGE_DELAY;
         }
         is_storing || has_replaced
     }
@@ -124,9 +160,13 @@ impl<A: Address> StoringNodes<A> {
             return false;
         }
         self.removed = u16::try_from(self.count_removed(now) + removed).unwrap_or(u16::MAX);
-        self.removed_until = now + REMOVAL_DELAY;
-        if let Some((count, _)) = &mut self.reported {
-            *count = count.saturating_sub(removed);
+        self.removed_until = now + CHANGE_DELAY;
+        self.changing_until = self.removed_until;
+
+        let removed = u8::try_from(removed).unwrap_or(u8::MAX);
+        for node in self.nodes.iter_mut().filter(|node| node.reported > 0) {
+            // A peer counts at least itself.
+            node.reported = node.reported.saturating_sub(removed).max(1);
         }
         true
     }

@@ -34,6 +34,10 @@ impl Validator for Rule {
 
 const REFUSE_ALL: Rule = Rule(|_, _| Decision::refuse("no"));
 
+fn cluster() -> Builder {
+    builder().network_kind(NetworkKind::Cluster)
+}
+
 /// Starts nodes, and lets them finish their first repair.
 async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {
     network.set_latency(LATENCY..=LATENCY);
@@ -159,7 +163,6 @@ fn a_type_that_peers_lack_or_limit_is_named_as_the_cause() {
 #[test]
 fn the_small_side_of_a_cluster_confirms_nothing_and_its_watches_report_the_partition() {
     testing::run(4, async |network| {
-        let cluster = || builder().network_kind(NetworkKind::Cluster);
         let nodes = start(&network, 5, cluster()).await;
         put_and_get(&nodes[0], &nodes[4], "old").await;
         let mut watch = nodes[4].watch("old").unwrap();
@@ -194,6 +197,100 @@ fn the_small_side_of_a_cluster_confirms_nothing_and_its_watches_report_the_parti
         network.heal();
         network.sleep(2 * MINUTE).await;
         assert!(matches!(watch.next().await, Some(Ok(Change::Recovered))));
+    });
+}
+
+#[test]
+fn a_new_machine_does_not_take_the_place_of_an_absent_machine_in_a_quorum() {
+    for (size, small_side) in [(3, 1), (5, 2)] {
+        testing::run(4, async |network| {
+            let nodes = start(&network, size, cluster()).await;
+            network.partition(&nodes[small_side..]);
+            nodes[size - 1].put("a", "a").await.unwrap();
+            network.sleep(MINUTE).await;
+
+            let new = cluster().bootstrap(socket(&nodes[0]));
+            let new = network.spawn_at(address(0), new).await.unwrap();
+            let cause = "quorum not met";
+            for _ in 0..20 {
+                assert_fails(get(&new, Kind::KeyValue, "a").await, cause);
+                assert_fails(get(&nodes[0], Kind::KeyValue, "a").await, cause);
+                assert_fails(put(&new, Write::new(Kind::Immutable, "b")).await, cause);
+            }
+        });
+    }
+}
+
+#[test]
+fn new_machines_count_the_machines_that_they_have_never_met() {
+    testing::run(4, async |network| {
+        let old = start(&network, 5, cluster()).await;
+        network.crash(&old[3]).await;
+        network.crash(&old[4]).await;
+        let mut new = start(&network, 4, cluster()).await;
+
+        for node in &old[..3] {
+            network.crash(node).await;
+        }
+        network.sleep(10 * MINUTE).await;
+        new[0] = network.restart(&new[0]).await.unwrap();
+        let client = cluster().mode(kad_node::ModePolicy::Client);
+        new.extend(start(&network, 1, client).await);
+
+        for node in &new {
+            assert_fails(get(node, Kind::KeyValue, "a").await, "4 of 5 answers");
+        }
+    });
+}
+
+#[test]
+fn a_forgotten_machine_stops_counting_although_an_absent_peer_has_reported_it() {
+    testing::run(4, async |network| {
+        let old = start(&network, 3, cluster()).await;
+        network.crash(&old[2]).await;
+        let new = start(&network, 1, cluster()).await;
+        network.crash(&old[1]).await;
+        network.sleep(2 * MINUTE).await;
+        assert_fails(get(&new[0], Kind::KeyValue, "a").await, "2 of 3 answers");
+
+        old[0].cluster().forget(old[2].id()).await.unwrap();
+        network.sleep(MINUTE).await;
+        put_and_get(&new[0], &old[0], "a").await;
+    });
+}
+
+#[test]
+fn a_node_without_a_store_does_not_take_an_empty_newcomer_for_its_cluster() {
+    testing::run(4, async |network| {
+        let servers = start(&network, 3, cluster()).await;
+        let laptop = start(&network, 1, cluster().stores(false)).await;
+        for server in &servers {
+            network.crash(server).await;
+        }
+        network.sleep(MINUTE).await;
+
+        start(&network, 1, cluster()).await;
+        assert_fails(get(&laptop[0], Kind::KeyValue, "a").await, "1 of 3 answers");
+    });
+}
+
+#[test]
+fn no_new_client_takes_the_survivor_of_two_nodes_for_a_quorum() {
+    testing::run(4, async |network| {
+        let private = || builder().network_kind(NetworkKind::Private);
+        let nodes = start(&network, 2, private()).await;
+        network.crash(&nodes[1]).await;
+
+        // The clients arrive before, while and after the survivor notices the crash.
+        let client = async |number: u32| {
+            network.sleep(number * Duration::from_millis(500)).await;
+            let client = private()
+                .mode(kad_node::ModePolicy::Client)
+                .bootstrap(socket(&nodes[0]));
+            let client = network.start(client).await.unwrap();
+            assert_fails(get(&client, Kind::KeyValue, "a").await, "1 of 2 answers");
+        };
+        futures::future::join_all((0..30).map(client)).await;
     });
 }
 
@@ -256,7 +353,7 @@ fn a_node_without_a_store_does_not_take_one_server_for_the_network() {
 #[test]
 fn each_watch_on_the_small_side_of_a_cluster_reports_the_partition() {
     testing::run(1, async |network| {
-        let nodes = start(&network, 11, builder().network_kind(NetworkKind::Cluster)).await;
+        let nodes = start(&network, 11, cluster()).await;
         nodes[0].put("a", "a").await.unwrap();
         let mut watches = Vec::new();
         // Most watches subscribe only on the side that loses its quorum later.
@@ -309,7 +406,7 @@ fn a_failed_put_makes_the_node_join_again_without_its_backoff() {
 #[test]
 fn a_restarted_node_counts_again_within_a_second() {
     testing::run(5, async |network| {
-        let mut nodes = start(&network, 2, builder().network_kind(NetworkKind::Cluster)).await;
+        let mut nodes = start(&network, 2, cluster()).await;
         for restarted in [0, 1, 0, 1] {
             nodes[restarted].shutdown().await.unwrap();
             nodes[restarted] = network.restart(&nodes[restarted]).await.unwrap();

@@ -33,6 +33,20 @@ struct SavedContact {
     /// When a storing node last answered, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_seen: Option<u64>,
+    /// The number of storing nodes that a storing node has reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reported: Option<u8>,
+}
+
+impl SavedContact {
+    fn new(contact: &Contact<NodeAddress>) -> Self {
+        Self {
+            id: contact.id.to_string(),
+            addresses: contact.address.sockets().to_vec(),
+            last_seen: None,
+            reported: None,
+        }
+    }
 }
 
 /// Replaces the saved contacts atomically, unless they are unchanged. A failure is only logged.
@@ -48,7 +62,7 @@ pub(crate) fn save(
         storage,
         Document::Contacts,
         network,
-        contacts.iter().map(|contact| (contact, None)),
+        contacts.iter().map(SavedContact::new),
     );
 }
 
@@ -59,28 +73,25 @@ pub(crate) fn save_storing_nodes(
     network: &NetworkId,
     nodes: &[StoringNode<NodeAddress>],
 ) {
-    let nodes = nodes
-        .iter()
-        .map(|node| (&node.contact, Some(node.last_seen)));
+    let nodes = nodes.iter().map(|node| SavedContact {
+        last_seen: Some(node.last_seen.as_secs()),
+        reported: Some(node.reported),
+        ..SavedContact::new(&node.contact)
+    });
     write(state, storage, Document::StoringNodes, network, nodes);
 }
 
-fn write<'a>(
+fn write(
     state: &SavedState,
     storage: &Storage,
     document: Document,
     network: &NetworkId,
-    contacts: impl Iterator<Item = (&'a Contact<NodeAddress>, Option<UnixTime>)>,
+    contacts: impl Iterator<Item = SavedContact>,
 ) {
-    let saved = |(contact, last_seen): (&Contact<NodeAddress>, Option<UnixTime>)| SavedContact {
-        id: contact.id.to_string(),
-        addresses: contact.address.sockets().to_vec(),
-        last_seen: last_seen.map(UnixTime::as_secs),
-    };
     let snapshot = Snapshot {
         version: VERSION,
         network: network.to_string(),
-        contacts: contacts.take(MAX_CONTACTS).map(saved).collect(),
+        contacts: contacts.take(MAX_CONTACTS).collect(),
     };
     state.write_file(document, &snapshot);
     state.write_row(storage, document, &snapshot);
@@ -133,6 +144,7 @@ fn read(
         Some(StoringNode {
             contact: Contact::new(saved.id.parse().ok()?, NodeAddress::new(&saved.addresses)?),
             last_seen: UnixTime::from_secs(saved.last_seen.unwrap_or_default()),
+            reported: saved.reported.unwrap_or_default(),
         })
     };
     Ok(saved.filter_map(parse).collect())
