@@ -259,10 +259,7 @@ fn oversized_records_are_refused() {
         RawRecord::parse(vec![1; MAX_RECORD + 1].into(), NOW),
         Err(RecordError::TooLarge)
     );
-    let parameters = Parameters {
-        max_value: 10,
-        ..Parameters::default()
-    };
+    let parameters = Parameters::default().with_max_value(10);
     let strict = Rules::new(rules().network, &parameters);
     assert_eq!(Record::immutable(&[7; 11], NOW + DAY, &strict, NOW), err);
 }

@@ -183,6 +183,7 @@ const MAX_RESERVE: u64 = 64_000_000;
 /// How much a store may hold. A store at a limit refuses new records, and a lowered limit removes
 /// no record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Limits {
     /// Bytes of all records, each counted as at least [`MIN_COUNTED_BYTES`]. Leased records count,
     /// and so do expired records until they are deleted. Default 1 GB. On disk, records of a few kB
@@ -197,6 +198,27 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Sets [`max_bytes`](Self::max_bytes).
+    #[must_use]
+    pub const fn with_max_bytes(mut self, max_bytes: u64) -> Self {
+        self.max_bytes = max_bytes;
+        self
+    }
+
+    /// Sets [`max_subkeys`](Self::max_subkeys).
+    #[must_use]
+    pub const fn with_max_subkeys(mut self, max_subkeys: u32) -> Self {
+        self.max_subkeys = max_subkeys;
+        self
+    }
+
+    /// Sets [`has_quotas`](Self::has_quotas).
+    #[must_use]
+    pub const fn with_quotas(mut self, has_quotas: bool) -> Self {
+        self.has_quotas = has_quotas;
+        self
+    }
+
     /// The part of `max_bytes` that only signed records of at most [`MIN_COUNTED_BYTES`] may use:
     /// 1 %, at most 64 MB. So peer records and provider records still work when large values have
     /// filled the store.

@@ -37,11 +37,9 @@ struct Open {
 
 impl Open {
     fn new() -> Self {
-        let limits = Limits {
-            max_bytes: CAPACITY * MIN_COUNTED_BYTES,
-            has_quotas: true,
-            ..Limits::default()
-        };
+        let limits = Limits::default()
+            .with_max_bytes(CAPACITY * MIN_COUNTED_BYTES)
+            .with_quotas(true);
         let mut store = Store::in_memory(limits);
         store.set_time(START);
         Self {

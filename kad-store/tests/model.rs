@@ -19,12 +19,11 @@ use proptest::sample::Index;
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
 
-const fn limits(has_quotas: bool) -> Limits {
-    Limits {
-        max_bytes: 14 * 2048,
-        max_subkeys: 3,
-        has_quotas,
-    }
+fn limits(has_quotas: bool) -> Limits {
+    Limits::default()
+        .with_max_bytes(14 * 2048)
+        .with_max_subkeys(3)
+        .with_quotas(has_quotas)
 }
 
 /// Few slots and many versions, so that operations meet. Signed once.

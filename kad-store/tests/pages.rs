@@ -27,10 +27,7 @@ fn filled(count: u64, payload: usize) -> Store {
 
 /// A store in `backend` with `count` providers of the key, each with a payload of `payload` bytes.
 fn filled_in(backend: &Arc<MemoryBackend>, count: u64, payload: usize) -> Store {
-    let limits = Limits {
-        max_subkeys: u32::MAX,
-        ..Limits::default()
-    };
+    let limits = Limits::default().with_max_subkeys(u32::MAX);
     let mut store = Store::open(backend.clone(), limits).unwrap();
     for n in 0..count {
         let mut secret = [1; 32];

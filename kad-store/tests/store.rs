@@ -128,12 +128,11 @@ fn same<T: PartialEq + std::fmt::Debug>(found: &T, right: &T, rule: &str) {
     );
 }
 
-const fn unlimited() -> Limits {
-    Limits {
-        max_bytes: u64::MAX,
-        max_subkeys: u32::MAX,
-        has_quotas: false,
-    }
+fn unlimited() -> Limits {
+    Limits::default()
+        .with_max_bytes(u64::MAX)
+        .with_max_subkeys(u32::MAX)
+        .with_quotas(false)
 }
 
 /// The store under test, with every error a panic.

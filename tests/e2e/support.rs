@@ -28,17 +28,11 @@ pub(crate) async fn leases(node: &Node) -> Vec<Entry> {
 
 /// A node of a network in which `k` nodes hold each record.
 pub(crate) fn with_k(k: u16) -> Builder {
-    Node::builder().parameters(Parameters {
-        k,
-        ..Parameters::default()
-    })
+    Node::builder().parameters(Parameters::default().with_k(k))
 }
 
 fn with_small_chunks() -> Builder {
-    Node::builder().parameters(Parameters {
-        max_value: CHUNK as u32,
-        ..Parameters::default()
-    })
+    Node::builder().parameters(Parameters::default().with_max_value(CHUNK as u32))
 }
 
 /// A node with small chunks, whose peers may use its whole store.

@@ -7,6 +7,7 @@ use crate::{Duration, Key, crypto};
 /// The parameters on which all nodes of a network agree. Nodes with different ones belong to
 /// different networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Parameters {
     /// Contacts of a bucket and replicas of a record. Default 20 (Kademlia paper, section 2.2).
     pub k: u16,
@@ -15,6 +16,29 @@ pub struct Parameters {
     /// The largest value in bytes. Default 256 KiB; never more than
     /// [`MAX_VALUE`](crate::record::MAX_VALUE).
     pub max_value: u32,
+}
+
+impl Parameters {
+    /// Sets [`k`](Self::k).
+    #[must_use]
+    pub const fn with_k(mut self, k: u16) -> Self {
+        self.k = k;
+        self
+    }
+
+    /// Sets [`max_ttl`](Self::max_ttl).
+    #[must_use]
+    pub const fn with_max_ttl(mut self, max_ttl: Duration) -> Self {
+        self.max_ttl = max_ttl;
+        self
+    }
+
+    /// Sets [`max_value`](Self::max_value).
+    #[must_use]
+    pub const fn with_max_value(mut self, max_value: u32) -> Self {
+        self.max_value = max_value;
+        self
+    }
 }
 
 impl Default for Parameters {

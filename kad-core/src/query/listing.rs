@@ -6,6 +6,7 @@ use core::slice;
 
 /// The items under one key, and whether there may be more. It dereferences to a slice of the items.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Listing<T> {
     /// The items.
     pub items: Vec<T>,
@@ -17,6 +18,18 @@ pub struct Listing<T> {
     pub is_complete: bool,
     /// Whether a read quorum has answered. If not, items may be missing or outdated.
     pub is_confirmed: bool,
+}
+
+impl<T> Listing<T> {
+    /// A list as a driver reports it. An unconfirmed list is never complete.
+    #[must_use]
+    pub const fn new(items: Vec<T>, is_complete: bool, is_confirmed: bool) -> Self {
+        Self {
+            items,
+            is_complete: is_complete && is_confirmed,
+            is_confirmed,
+        }
+    }
 }
 
 impl<T> Deref for Listing<T> {

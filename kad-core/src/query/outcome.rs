@@ -279,6 +279,7 @@ pub struct Placement<A> {
 
 /// A node that reported a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Holder<A> {
     /// The node; `None` if it is this one.
     pub contact: Option<Contact<A>>,
@@ -339,6 +340,7 @@ impl core::error::Error for QueryError {}
 
 /// The cost of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
 pub struct QueryStats {
     /// Requests sent.
     pub requests: u32,

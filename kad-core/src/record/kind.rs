@@ -5,7 +5,8 @@ use core::fmt;
 use super::RecordTypeId;
 use crate::{Key, Subkey};
 
-/// The kinds of record.
+/// The kinds of record. The protocol fixes this list, so a store may match it exhaustively; further
+/// records are [application types](Self::Application).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Kind {

@@ -544,10 +544,7 @@ impl Choices<'_> {
 
     fn config(&mut self) -> Config {
         let k = [1, 2, 3, 20][self.below(4)];
-        let mut config = Config::for_network(&Parameters {
-            k,
-            ..Parameters::default()
-        });
+        let mut config = Config::for_network(&Parameters::default().with_k(k));
         config.tuning.max_paths = 1 + self.below(3);
         config.network_kind =
             [kad_core::NetworkKind::Cluster, kad_core::NetworkKind::Open][self.below(2)];

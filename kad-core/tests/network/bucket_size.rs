@@ -9,10 +9,7 @@ use crate::network::simulation::Simulation;
 const BUCKET_SIZE: usize = 32;
 
 fn config() -> Config {
-    let mut config = Config::for_network(&Parameters {
-        k: 8,
-        ..Parameters::default()
-    });
+    let mut config = Config::for_network(&Parameters::default().with_k(8));
     config.table.bucket_size = BUCKET_SIZE;
     config
 }

@@ -461,10 +461,7 @@ fn the_count_of_under_replicated_records_matches_an_oracle() {
 #[test]
 fn a_leaving_machine_finds_the_next_holder_of_each_record() {
     const K: usize = 4;
-    let mut config = Config::for_network(&Parameters {
-        k: K as u16,
-        ..Parameters::default()
-    });
+    let mut config = Config::for_network(&Parameters::default().with_k(K as u16));
     config.network_kind = NetworkKind::Cluster;
     config.chunk_replicas = K;
     for seed in 0..30 {

@@ -11,10 +11,7 @@ use kad_core::{
 use crate::network::simulation::Simulation;
 
 fn config_of(k: u16) -> Config {
-    Config::for_network(&Parameters {
-        k,
-        ..Parameters::default()
-    })
+    Config::for_network(&Parameters::default().with_k(k))
 }
 
 /// Looks up random points and ids from random nodes, and compares each result with the true closest

@@ -5,10 +5,7 @@ use kad_core::{Command, Config, Duration, Parameters, outcome};
 use crate::network::simulation::Simulation;
 
 fn config_of(k: u16) -> Config {
-    Config::for_network(&Parameters {
-        k,
-        ..Parameters::default()
-    })
+    Config::for_network(&Parameters::default().with_k(k))
 }
 
 /// How many of the k living nodes that are closest to it each living node knows.

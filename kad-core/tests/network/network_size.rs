@@ -8,10 +8,7 @@ use kad_core::{Command, Config, Duration, Parameters, outcome};
 use crate::network::simulation::Simulation;
 
 fn config_of(k: u16) -> Config {
-    Config::for_network(&Parameters {
-        k,
-        ..Parameters::default()
-    })
+    Config::for_network(&Parameters::default().with_k(k))
 }
 
 fn network_size(world: &Simulation, node: u32) -> NetworkSize {

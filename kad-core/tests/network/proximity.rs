@@ -10,10 +10,7 @@ use crate::network::simulation::Simulation;
 /// by each. How many of a hundred contacts of far buckets are fast, how long a lookup took in all,
 /// and how many swaps there were.
 fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
-    let mut config = Config::for_network(&Parameters {
-        k: 8,
-        ..Parameters::default()
-    });
+    let mut config = Config::for_network(&Parameters::default().with_k(8));
     config.table.proximity_share = share;
     config.table.fill_gaps = false; // Gap filling competes for the slots and protects the only contact of a subrange.
     let config = Arc::new(config);

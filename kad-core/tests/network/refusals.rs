@@ -16,10 +16,7 @@ use crate::network::simulation::Simulation;
 pub(crate) const K: usize = 5;
 
 pub(crate) fn few_holders() -> Config {
-    Config::for_network(&Parameters {
-        k: K as u16,
-        ..Parameters::default()
-    })
+    Config::for_network(&Parameters::default().with_k(K as u16))
 }
 
 /// A node's response to unsolicited records.

@@ -14,8 +14,10 @@ const LARGE_POOL: usize = 1024;
 /// if its peer fills all windows, so that hostile peers can fill about an eighth of the memory.
 const MEMORY_PER_CONNECTION: u64 = 8 << 20;
 
-/// Limits of a QUIC transport. Each says what happens when it is reached.
+/// Limits of a QUIC transport. Each says what happens when it is reached. Start with
+/// [`default`](Self::default) or [`for_memory`](Self::for_memory), and assign the fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct QuicLimits {
     /// Connections in the pool, dialled and accepted together. Default 128;
     /// [`for_memory`](Self::for_memory) has more. Full: the subnet with the most connections

@@ -34,10 +34,8 @@ const PIECES: usize = 16;
 const PAUSE: Duration = Duration::from_millis(400);
 
 fn with_path_timeout(n: u8, path_timeout: Duration) -> Arc<QuicTransport> {
-    let limits = QuicLimits {
-        path_timeout,
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.path_timeout = path_timeout;
     bind(QuicConfig {
         limits,
         ..config(n)

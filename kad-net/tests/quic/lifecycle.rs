@@ -79,10 +79,8 @@ async fn a_restarted_peer_is_dialled_again() {
 
 #[tokio::test]
 async fn a_peer_that_left_is_unreachable() {
-    let limits = QuicLimits {
-        handshake_timeout: Duration::from_millis(200),
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.handshake_timeout = Duration::from_millis(200);
     let a = bind(QuicConfig {
         limits,
         ..config(1)
@@ -101,10 +99,8 @@ async fn a_peer_that_left_is_unreachable() {
 #[tokio::test]
 async fn addresses_are_raced() {
     // A dial that waited for the dead address would outlast the deadline of the test.
-    let limits = QuicLimits {
-        handshake_timeout: Duration::from_secs(3600),
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.handshake_timeout = Duration::from_secs(3600);
     let a = bind(QuicConfig {
         limits,
         ..config(1)
@@ -210,10 +206,8 @@ async fn closing_ends_all_requests_dials_and_connections() {
 
 #[tokio::test]
 async fn idle_connections_close() {
-    let limits = QuicLimits {
-        idle_timeout: Duration::from_millis(100),
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.idle_timeout = Duration::from_millis(100);
     let a = bind(QuicConfig {
         limits,
         ..config(1)

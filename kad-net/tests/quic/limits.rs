@@ -16,13 +16,9 @@ fn limited(n: u8, limits: QuicLimits) -> std::sync::Arc<kad_net::quic::QuicTrans
 
 #[tokio::test]
 async fn a_full_pool_closes_the_connection_that_was_idle_longest() {
-    let a = limited(
-        1,
-        QuicLimits {
-            connections: 2,
-            ..QuicLimits::default()
-        },
-    );
+    let mut limits = QuicLimits::default();
+    limits.connections = 2;
+    let a = limited(1, limits);
     let peers = [echo(2), echo(3), echo(4)];
     for peer in &peers[..2] {
         ask(&a, &peer.local(), b"x").await.unwrap();
@@ -40,13 +36,9 @@ async fn a_full_pool_closes_the_connection_that_was_idle_longest() {
 
 #[tokio::test]
 async fn callers_are_answered_while_every_connection_has_a_request_under_way() {
-    let a = limited(
-        1,
-        QuicLimits {
-            connections: 4,
-            ..QuicLimits::default()
-        },
-    );
+    let mut limits = QuicLimits::default();
+    limits.connections = 4;
+    let a = limited(1, limits);
     let mut asking = Vec::new();
     let mut unanswered = Vec::new();
     for n in 2..6 {
@@ -73,13 +65,9 @@ async fn callers_are_answered_while_every_connection_has_a_request_under_way() {
 
 #[tokio::test]
 async fn a_dial_fails_while_outbound_requests_use_every_connection() {
-    let a = limited(
-        1,
-        QuicLimits {
-            connections: 1,
-            ..QuicLimits::default()
-        },
-    );
+    let mut limits = QuicLimits::default();
+    limits.connections = 1;
+    let a = limited(1, limits);
     let b = node(2);
     let c = echo(3);
     let asking = {
@@ -120,10 +108,8 @@ async fn a_client_has_a_smaller_pool_than_a_server() {
 async fn a_large_pool_holds_more_peers_but_no_more_of_one_host() {
     let peers: Vec<_> = (2..142).map(node).collect();
     for (is_one_host, expected) in [(false, 140), (true, 128)] {
-        let limits = QuicLimits {
-            limit_loopback: is_one_host,
-            ..QuicLimits::for_memory(2 << 30)
-        };
+        let mut limits = QuicLimits::for_memory(2 << 30);
+        limits.limit_loopback = is_one_host;
         let a = limited(u8::from(is_one_host), limits);
         serve_echo(&a);
         for peer in &peers {
@@ -135,10 +121,8 @@ async fn a_large_pool_holds_more_peers_but_no_more_of_one_host() {
 
 #[tokio::test]
 async fn every_connection_of_a_large_pool_may_have_a_request() {
-    let limits = QuicLimits {
-        inbound_requests: 4,
-        ..QuicLimits::for_memory(2 << 30)
-    };
+    let mut limits = QuicLimits::for_memory(2 << 30);
+    limits.inbound_requests = 4;
     let a = limited(1, limits);
     let mut unanswered = Vec::new();
     for n in 2..10 {
@@ -154,14 +138,10 @@ const SMALL_POOL: usize = 16;
 
 /// A node with a pool of [`SMALL_POOL`] connections, whose limits also apply to loopback.
 fn small_pool() -> std::sync::Arc<kad_net::quic::QuicTransport> {
-    limited(
-        1,
-        QuicLimits {
-            connections: SMALL_POOL,
-            limit_loopback: true,
-            ..QuicLimits::default()
-        },
-    )
+    let mut limits = QuicLimits::default();
+    limits.connections = SMALL_POOL;
+    limits.limit_loopback = true;
+    limited(1, limits)
 }
 
 #[tokio::test]
@@ -256,13 +236,9 @@ async fn a_closed_reader_does_not_delay_answers_to_others() {
 
 #[tokio::test]
 async fn under_load_addresses_are_validated_first() {
-    let a = limited(
-        1,
-        QuicLimits {
-            retry_above: 0,
-            ..QuicLimits::default()
-        },
-    );
+    let mut limits = QuicLimits::default();
+    limits.retry_above = 0;
+    let a = limited(1, limits);
     serve_echo(&a);
     assert_eq!(ask(&node(2), &a.local(), b"x").await.unwrap().frame, "x");
     assert_eq!(a.quic_stats().retries, 1);
@@ -287,12 +263,10 @@ async fn further_concurrent_handshakes_from_one_address_need_address_validation(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_connections_is_bounded() {
-    let limits = QuicLimits {
-        connections: 20,
-        pending_handshakes: 16,
-        retry_above: 4,
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.connections = 20;
+    limits.pending_handshakes = 16;
+    limits.retry_above = 4;
     let a = limited(1, limits);
     serve_echo(&a);
     let flood = Plain::member(2);

@@ -112,11 +112,9 @@ async fn a_dropped_reply_is_reported_as_busy() {
 
 #[tokio::test]
 async fn requests_beyond_the_queue_limit_are_refused_as_busy() {
-    let limits = QuicLimits {
-        // One connection may fill half.
-        inbound_requests: 4,
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    // One connection may fill half.
+    limits.inbound_requests = 4;
     let a = node(1);
     let b = bind(QuicConfig {
         limits,
@@ -231,10 +229,8 @@ async fn a_stream_of_an_unknown_kind_is_reset() {
 
 #[tokio::test]
 async fn silent_streams_are_reaped() {
-    let limits = QuicLimits {
-        stream_deadline: Duration::from_millis(100),
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.stream_deadline = Duration::from_millis(100);
     let a = bind(QuicConfig {
         limits,
         ..config(1)

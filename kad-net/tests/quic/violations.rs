@@ -117,10 +117,8 @@ async fn invalid_streams_are_reset_with_an_error_code() {
 
 #[tokio::test]
 async fn a_stream_with_an_incomplete_header_times_out() {
-    let limits = QuicLimits {
-        stream_deadline: Duration::from_millis(100),
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.stream_deadline = Duration::from_millis(100);
     let node = bind(QuicConfig {
         limits,
         ..config(1)
@@ -165,10 +163,8 @@ async fn a_connection_id_is_bound_to_the_key_that_opened_it_and_has_one_carrier(
 
 #[tokio::test]
 async fn the_carrier_of_an_unsolicited_connection_is_closed() {
-    let limits = QuicLimits {
-        stream_deadline: Duration::from_millis(200),
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.stream_deadline = Duration::from_millis(200);
     let node = bind(QuicConfig {
         limits,
         ..config(1)
@@ -184,10 +180,8 @@ async fn the_carrier_of_an_unsolicited_connection_is_closed() {
 
 #[tokio::test]
 async fn connecting_fails_if_the_peer_does_not_answer_the_connect_request() {
-    let limits = QuicLimits {
-        stream_deadline: Duration::from_millis(200),
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.stream_deadline = Duration::from_millis(200);
     let node = bind(QuicConfig {
         limits,
         ..config(1)

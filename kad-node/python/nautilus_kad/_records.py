@@ -21,7 +21,7 @@ class Records:
     async def put_record(
         self,
         name: str,
-        value: bytes,
+        value: bytes | str,
         *,
         if_version: int | None = None,
         ttl: Ttl | None = None,
@@ -29,7 +29,7 @@ class Records:
         quorum: int | None = None,
         wait_for_all: bool = False,
     ) -> Written:
-        """Signs and stores the next version of a record of this node, with up to 64 KiB.
+        """Signs and stores the next version of a record of this node, with up to 64 KiB; a text as UTF-8.
 
         Args:
             if_version: The version that the record must have; 0 for a new record. A deleted record has the
@@ -45,7 +45,8 @@ class Records:
         """
         route = f"/v1/records/{segment(name)}"
         query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
-        return parse(Written, await self._client.json("PUT", route, query, value, _condition(if_version)))
+        body = value.encode() if isinstance(value, str) else value
+        return parse(Written, await self._client.json("PUT", route, query, body, _condition(if_version)))
 
     async def get_record(self, record: str, *, quorum: int | None = None) -> Record:
         """Reads a record by its key, by `NAME@OWNER`, or by `NAME` on its own node. Raises `NotFound` or `Deleted`."""

@@ -203,6 +203,18 @@ impl From<NodeError> for Problem {
     }
 }
 
+impl Problem {
+    /// The problem of a watch, whose hint must not suggest a smaller quorum.
+    pub(super) fn of_watch(error: NodeError) -> Self {
+        match error {
+            NodeError::QuorumNotMet { shortfall, .. } if let Some(cause) = shortfall.cause => {
+                Self::from(error).with_hint(remedy(cause.reason))
+            }
+            _ => error.into(),
+        }
+    }
+}
+
 impl From<JoinError> for Problem {
     fn from(error: JoinError) -> Self {
         Self::new(Code::NoPeers, &error).with_hint(join_remedy(&error))

@@ -240,6 +240,8 @@ pub(crate) enum ContentSetting {
     default = "Parameters::default"
 )]
 struct ParametersTable {
+    // With a getter, serde builds the non-exhaustive type through `From`.
+    #[serde(getter = "ParametersTable::k")]
     k: u16,
     #[serde(
         serialize_with = "values::duration_text",
@@ -247,6 +249,21 @@ struct ParametersTable {
     )]
     max_ttl: Duration,
     max_value: u32,
+}
+
+impl ParametersTable {
+    const fn k(parameters: &Parameters) -> u16 {
+        parameters.k
+    }
+}
+
+impl From<ParametersTable> for Parameters {
+    fn from(table: ParametersTable) -> Self {
+        Self::default()
+            .with_k(table.k)
+            .with_max_ttl(table.max_ttl)
+            .with_max_value(table.max_value)
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -471,15 +488,14 @@ impl Settings {
     }
 
     fn quic(&self) -> QuicLimits {
-        let chosen = self.limits.connections;
-        let default = Builder::default_quic_limits();
-        QuicLimits {
-            connections: chosen.unwrap_or(default.connections),
-            client_connections: chosen.unwrap_or(default.client_connections),
-            max_upload: self.max_upload,
-            max_download: self.max_download,
-            ..default
+        let mut limits = Builder::default_quic_limits();
+        if let Some(connections) = self.limits.connections {
+            limits.connections = connections;
+            limits.client_connections = connections;
         }
+        limits.max_upload = self.max_upload;
+        limits.max_download = self.max_download;
+        limits
     }
 
     pub(crate) fn core(&self) -> Config {

@@ -8,7 +8,7 @@ use kad_core::{Keypair, Record, StoreOp, StoreReply, UnixTime, Verdict};
 use kad_store::answer;
 
 use super::samples::{DAY, END, NOW, Samples, at};
-use super::{Limits, Open, Put, Tested, rule, same, unlimited};
+use super::{Open, Put, Tested, rule, same, unlimited};
 
 /// Reads the flushed store at a time.
 struct View<'a> {
@@ -138,10 +138,7 @@ pub(super) fn versions(samples: &Samples, open: Open<'_>) {
 }
 
 pub(super) fn absent(samples: &Samples, open: Open<'_>) {
-    let limits = Limits {
-        max_bytes: 3000,
-        ..unlimited()
-    };
+    let limits = unlimited().with_max_bytes(3000);
     let mut store = Tested(open(limits));
     let value = samples.numbered(1);
     let mark = listed_mark(samples.numbered(1).mark(), false);
@@ -298,10 +295,7 @@ pub(super) fn leased(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn bounded(samples: &Samples, open: Open<'_>) {
     let max_bytes = 10 * 2048;
-    let mut store = Tested(open(Limits {
-        max_bytes,
-        ..unlimited()
-    }));
+    let mut store = Tested(open(unlimited().with_max_bytes(max_bytes)));
     let value = |second: u64| samples.immutable(&second.to_be_bytes(), at(second + 1));
     for second in 0..100u64 {
         store.0.set_time(at(second));

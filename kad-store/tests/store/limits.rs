@@ -6,13 +6,10 @@ use kad_core::limits::Source;
 use kad_store::DiskBudget;
 
 use super::samples::{DAY, END, NOW, Samples, key};
-use super::{Limits, Open, Put, Scan, Tested, rule, same, unlimited};
+use super::{Open, Put, Scan, Tested, rule, same, unlimited};
 
 pub(super) fn records(samples: &Samples, open: Open<'_>) {
-    let mut store = Tested(open(Limits {
-        max_bytes: 3 * 2048 + 100,
-        ..unlimited()
-    }));
+    let mut store = Tested(open(unlimited().with_max_bytes(3 * 2048 + 100)));
     let record_at = |version| samples.signed(b"one of three", version, Some(b"value"));
     store.keep(&record_at(1));
     store.keep(&samples.numbered(1));
@@ -78,11 +75,8 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
         samples.signed(salt, version, Some(&vec![0; size + 3000]))
     };
     let size = record_at(b"a", 1, 1000).as_bytes().len() as u64;
-    let mut store = Tested(open(Limits {
-        // A hundredth is the reserve.
-        max_bytes: 2 * size + 2 * size / 99,
-        ..unlimited()
-    }));
+    // A hundredth is the reserve.
+    let mut store = Tested(open(unlimited().with_max_bytes(2 * size + 2 * size / 99)));
     store.keep(&record_at(b"a", 1, 1000));
     let over = store.put(&record_at(b"b", 1, 1001));
     same(
@@ -140,10 +134,7 @@ pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
 }
 
 pub(super) fn providers(samples: &Samples, open: Open<'_>) {
-    let mut store = Tested(open(Limits {
-        max_subkeys: 3,
-        ..unlimited()
-    }));
+    let mut store = Tested(open(unlimited().with_max_subkeys(3)));
     let says = |number, issued| samples.provider(number, key(5), issued, Some(b"here"));
     store.keep(&says(1, 0));
     store.keep(&says(2, 0));
@@ -205,11 +196,7 @@ pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
     }
     store.flush();
     drop(store);
-    let mut store = Tested(open(Limits {
-        max_bytes: 100,
-        max_subkeys: 1,
-        ..unlimited()
-    }));
+    let mut store = Tested(open(unlimited().with_max_bytes(100).with_max_subkeys(1)));
     same(
         &store.usage().records,
         &10,
@@ -240,10 +227,7 @@ pub(super) fn lowered(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
     let max_bytes = 200 * 2048;
-    let mut store = Tested(open(Limits {
-        max_bytes,
-        ..unlimited()
-    }));
+    let mut store = Tested(open(unlimited().with_max_bytes(max_bytes)));
     let signed = |salt: u8, version, size| samples.signed(&[salt], version, Some(&vec![0; size]));
     same(
         &store.0.space(Source::new(1)),
@@ -318,10 +302,7 @@ pub(super) fn reserve(samples: &Samples, open: Open<'_>) {
 }
 
 pub(super) fn withdrawals(samples: &Samples, open: Open<'_>) {
-    let mut store = Tested(open(Limits {
-        max_subkeys: 2,
-        ..unlimited()
-    }));
+    let mut store = Tested(open(unlimited().with_max_subkeys(2)));
     let announced = |number| samples.provider(number, key(5), 0, Some(b"here"));
     let withdrawn = |number| samples.provider(number, key(5), 1, None);
     store.keep(&announced(1));

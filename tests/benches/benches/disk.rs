@@ -65,10 +65,7 @@ fn main() {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("bench", &parameters), &parameters);
     let folder = tempfile::tempdir().unwrap();
-    let limits = Limits {
-        max_bytes: u64::MAX / 4,
-        ..Limits::default()
-    };
+    let limits = Limits::default().with_max_bytes(u64::MAX / 4);
     let open = || {
         let backend = RedbBackend::open(folder.path().join("records.redb"), &RedbConfig::default());
         Store::open(backend.unwrap(), limits).unwrap()

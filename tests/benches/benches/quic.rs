@@ -67,10 +67,8 @@ struct TransportPair {
 
 impl TransportPair {
     fn new(mtu_discovery: bool) -> Self {
-        let limits = QuicLimits {
-            mtu_discovery_below: if mtu_discovery { usize::MAX } else { 0 },
-            ..QuicLimits::default()
-        };
+        let mut limits = QuicLimits::default();
+        limits.mtu_discovery_below = if mtu_discovery { usize::MAX } else { 0 };
         let asking = Arc::new(node([1; 32], limits.clone()));
         let answering = Arc::new(node([2; 32], limits));
         let to = answering.local();
@@ -328,10 +326,8 @@ fn processor_time(runtime: &Runtime) {
 
     // Every connection has both ends in this process, and each peer its endpoint; the endpoints are
     // made first.
-    let limits = QuicLimits {
-        connections: 4096,
-        ..QuicLimits::default()
-    };
+    let mut limits = QuicLimits::default();
+    limits.connections = 4096;
     let hub = runtime.block_on(async { Arc::new(node([3; 32], limits)) });
     let address = hub.local().address;
     let peers: Vec<_> = runtime.block_on(async {

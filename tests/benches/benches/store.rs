@@ -84,10 +84,7 @@ fn measure(criterion: &mut Criterion, name: &str, mut store: Store) {
 }
 
 fn stores(criterion: &mut Criterion) {
-    let limits = Limits {
-        max_bytes: 16 << 30,
-        ..Limits::default()
-    };
+    let limits = Limits::default().with_max_bytes(16 << 30);
     measure(criterion, "memory", filled(Store::in_memory(limits)));
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");

@@ -226,11 +226,9 @@ fn a_member_with_the_last_good_replica_is_revoked_only_by_force() {
 #[test]
 fn replicas_are_counted_and_verified_in_an_open_network_with_many_regions() {
     testing::run(1, async |network| {
-        let parameters = kad_node::Parameters {
-            k: 8,
-            max_value: CHUNK as u32,
-            ..Default::default()
-        };
+        let parameters = kad_node::Parameters::default()
+            .with_k(8)
+            .with_max_value(CHUNK as u32);
         let builder = || {
             with_apps(Node::builder())
                 .parameters(parameters)

@@ -50,10 +50,7 @@ impl World {
 
     /// Starts one more node.
     pub(crate) async fn add(&mut self, put_rule: Option<PutRule>) {
-        let parameters = Parameters {
-            k: K,
-            ..Parameters::default()
-        };
+        let parameters = Parameters::default().with_k(K);
         let mut builder = Node::builder().parameters(parameters).tune(|config| {
             // Peers are asked again soon after a partition.
             config.tuning.failed_peer_timeout = Duration::from_secs(1);

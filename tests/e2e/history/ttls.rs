@@ -154,11 +154,8 @@ fn run(subject: Subject, seed: u64) {
     testing::run(seed, async |network| {
         let mut rng = StdRng::seed_from_u64(seed);
         network.set_latency(Duration::from_millis(1)..=Duration::from_millis(50));
-        let builder = Node::builder().parameters(Parameters {
-            k: 8,
-            max_ttl: LONGEST,
-            ..Parameters::default()
-        });
+        let builder =
+            Node::builder().parameters(Parameters::default().with_k(8).with_max_ttl(LONGEST));
         let nodes = network.start_many(NODES, builder.clone()).await.unwrap();
         let watcher = network.start(builder).await.unwrap();
         let mut world = World {

@@ -18,11 +18,7 @@ const LONGEST: Duration = Duration::from_secs(4 * 3600);
 
 /// A node of a network whose records live for at most four hours.
 fn short_lived() -> Builder {
-    Node::builder().parameters(Parameters {
-        k: 4,
-        max_ttl: LONGEST,
-        ..Parameters::default()
-    })
+    Node::builder().parameters(Parameters::default().with_k(4).with_max_ttl(LONGEST))
 }
 
 async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {

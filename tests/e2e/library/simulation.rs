@@ -192,10 +192,7 @@ fn count_messages(network: &Network) -> Arc<AtomicU64> {
 #[test]
 fn a_record_is_no_longer_republished_after_its_lease_has_ended() {
     testing::run(4, async |network| {
-        let parameters = Parameters {
-            max_ttl: 10 * MINUTE,
-            ..Parameters::default()
-        };
+        let parameters = Parameters::default().with_max_ttl(10 * MINUTE);
         let builder = with_apps(Node::builder()).parameters(parameters);
         let nodes = network.start_apps(3, builder).await.unwrap();
         let [node, _, reader] = &nodes[..] else {

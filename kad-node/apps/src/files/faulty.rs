@@ -168,16 +168,16 @@ impl ChunkStore for Map {
         if options.republish {
             self.add_lease(key)?;
         }
+
+        let mut stats = QueryStats::default();
+        stats.met_sybil_cluster = self.clustered.contains(&key);
+        stats.requests = 2;
         Ok(StoredChunk {
             key,
             replicas: replica_count(1),
             holders: Vec::new(),
             expires: UnixTime::from_secs(1000),
-            stats: QueryStats {
-                met_sybil_cluster: self.clustered.contains(&key),
-                requests: 2,
-                ..QueryStats::default()
-            },
+            stats,
         })
     }
 
@@ -220,14 +220,13 @@ impl ChunkStore for Map {
             return Ok(None);
         }
         let found = self.values.lock().unwrap().get(&key).cloned();
+        let mut stats = QueryStats::default();
+        stats.requests = 1;
         Ok(found.map(|(content, bytes)| FoundChunk {
             bytes,
             content,
             expires: UnixTime::from_secs(1000),
-            stats: QueryStats {
-                requests: 1,
-                ..QueryStats::default()
-            },
+            stats,
         }))
     }
 

@@ -235,11 +235,10 @@ impl TryFrom<Fields> for JoinFile {
             .map(|text| Revocation::parse(&from_hex(text)?));
         Ok(Self {
             network: parse("network", &fields.network)?,
-            parameters: Parameters {
-                k: fields.k,
-                max_ttl: Duration::from_secs(fields.max_ttl_seconds),
-                max_value: fields.max_value,
-            },
+            parameters: Parameters::default()
+                .with_k(fields.k)
+                .with_max_ttl(Duration::from_secs(fields.max_ttl_seconds))
+                .with_max_value(fields.max_value),
             replication_factor: fields.replication_factor,
             parity: fields.parity,
             bootstrap: fields

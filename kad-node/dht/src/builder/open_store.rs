@@ -151,11 +151,10 @@ impl Builder {
         rules: &Rules,
     ) -> Result<(Store, CallMonitor), SpawnError> {
         let defaults = Limits::default();
-        let limits = Limits {
-            max_bytes: self.max_storage.unwrap_or(defaults.max_bytes),
-            max_subkeys: self.max_subkeys,
-            has_quotas: self.network_kind.unwrap_or_default() == NetworkKind::Open,
-        };
+        let limits = Limits::default()
+            .with_max_bytes(self.max_storage.unwrap_or(defaults.max_bytes))
+            .with_max_subkeys(self.max_subkeys)
+            .with_quotas(self.network_kind.unwrap_or_default() == NetworkKind::Open);
         let backend = match (self.store.0, file) {
             (Some(backend), _) => Some(Deadlines::new(backend)),
             (None, Some(path)) => Some(Deadlines::new(open_redb(path)?)),

@@ -21,7 +21,7 @@ impl Node {
             return None;
         }
         let mut free = Vec::new();
-        let mut storing = 0;
+        let mut storing: usize = 0;
         for answer in self.survey().await.ok()? {
             match answer {
                 Ok(space) => {
@@ -37,6 +37,7 @@ impl Node {
         }
         if self.is_storing() {
             free.push(self.inner.storage.stats().free_bytes);
+            storing += 1;
         }
         let replication_factor = storing
             .max(free.len())

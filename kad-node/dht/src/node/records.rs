@@ -40,11 +40,7 @@ impl Node {
         let to_entry = |record| self.inner.policy.entry(record);
         let mut items = Vec::from_iter(found.records.iter().map(to_entry));
         items.sort_by_key(|entry| entry.subkey);
-        Ok(Listing {
-            items,
-            is_complete: found.is_complete,
-            is_confirmed: found.is_confirmed(),
-        })
+        Ok(Listing::new(items, found.is_complete, found.is_confirmed()))
     }
 
     /// At least `count` providers if there are enough, chosen at random.
@@ -61,11 +57,11 @@ impl Node {
             .records
             .iter()
             .filter_map(|record| self.provider_of(record));
-        Ok(Listing {
-            items: providers.collect(),
-            is_complete: found.is_complete,
-            is_confirmed: found.is_confirmed(),
-        })
+        Ok(Listing::new(
+            providers.collect(),
+            found.is_complete,
+            found.is_confirmed(),
+        ))
     }
 
     pub(super) fn provider_of(&self, announcement: &Record) -> Option<Provider> {

@@ -32,6 +32,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A change of a watched record: of a signed record, or of a key-value [`Pair`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Change<T = SignedValue> {
     /// The record has a newer version, or was republished after it had expired.
     Written(T),
@@ -158,11 +159,7 @@ impl Node {
             last = state;
 
             let is_confirmed = view.failure.is_none();
-            vec![Listing {
-                items,
-                is_complete: is_complete && is_confirmed,
-                is_confirmed,
-            }]
+            vec![Listing::new(items, is_complete, is_confirmed)]
         })
     }
 

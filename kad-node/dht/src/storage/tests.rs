@@ -366,10 +366,7 @@ async fn only_a_closed_network_stores_shared_entries_and_even_when_full() {
         put(&in_memory(), &records, false),
         [DENIED, Verdict::Stored]
     );
-    let store = Store::in_memory(Limits {
-        max_bytes: 1,
-        ..Limits::default()
-    });
+    let store = Store::in_memory(Limits::default().with_max_bytes(1));
     let full = start(store.with_shared_set(), policy(), Arc::default());
     assert_eq!(
         put(&full, &records, false),

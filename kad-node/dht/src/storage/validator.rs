@@ -71,6 +71,7 @@ pub trait Validator: Send + Sync + 'static {
 /// The answer of a [`Validator`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
+#[non_exhaustive]
 pub enum Decision {
     /// The node may store the record, and return it to the application.
     Accept,

@@ -37,7 +37,9 @@ pub(super) fn respond(
         permit.map_err(|_| Problem::new(Code::Unavailable, "too many event streams are open"))?;
     let events = events.map(move |result| {
         let _held = (&permit, &connection);
-        Ok::<_, Infallible>(result.unwrap_or_else(|error| event("problem", &Problem::from(error))))
+        Ok::<_, Infallible>(
+            result.unwrap_or_else(|error| event("problem", &Problem::of_watch(error))),
+        )
     });
     Ok(Sse::new(events)
         .keep_alive(KeepAlive::default())

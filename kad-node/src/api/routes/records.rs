@@ -47,7 +47,7 @@ pub(super) async fn get(
             );
             return Ok(([(ETAG, etag(version))], problem).into_response());
         }
-        Some(Change::Expired { .. } | Change::Recovered) | None => {
+        Some(_) | None => {
             return Err(Problem::new(
                 Code::NotFound,
                 "the record was not found: it was never written, or has expired",
@@ -143,6 +143,7 @@ pub(super) fn change_event<T>(
             ..Record::written(key, version, &[], None)
         },
         Change::Recovered => return events::recovered(),
+        _ => return Event::default().comment("a change that this API does not report"),
     };
     record_event(record)
 }

@@ -129,6 +129,7 @@ impl Value {
 
     /// The bytes; `None` if `value_base64` is invalid.
     #[must_use]
+    #[cfg(feature = "cli")]
     pub(crate) fn to_bytes(&self) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(&self.value_base64).ok()
     }
@@ -236,6 +237,7 @@ pub(crate) struct Lease {
 impl Lease {
     /// The exact bytes of the name; `None` for an announcement, or if `name_base64` is invalid.
     #[must_use]
+    #[cfg(feature = "cli")]
     pub(crate) fn name_bytes(&self) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(self.name_base64.as_ref()?).ok()
     }

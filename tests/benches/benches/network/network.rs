@@ -87,10 +87,11 @@ impl Network {
                 .store(RedbBackend::open(path, &RedbConfig::default()).expect("a new database"));
         }
         match self.setup.connections {
-            Some(connections) => builder.quic_limits(QuicLimits {
-                connections,
-                ..QuicLimits::default()
-            }),
+            Some(connections) => {
+                let mut limits = QuicLimits::default();
+                limits.connections = connections;
+                builder.quic_limits(limits)
+            }
             None => builder,
         }
     }

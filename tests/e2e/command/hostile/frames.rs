@@ -152,10 +152,7 @@ async fn nodes_of_other_networks_and_false_identities_fail_the_handshake() {
     );
 
     // Other parameters are another network, even with the same name.
-    let parameters = Parameters {
-        k: 7,
-        ..Parameters::default()
-    };
+    let parameters = Parameters::default().with_k(7);
     let renamed = NetworkId::new(kad_node::DEFAULT_NETWORK, &parameters);
     let foreign = QuicTransport::bind(QuicConfig::new(key(1), renamed, vec![LOOPBACK])).unwrap();
     assert_eq!(

@@ -85,10 +85,7 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
         NetworkId::new("elsewhere", &Parameters::default()),
         &Parameters::default(),
     );
-    let longer = Parameters {
-        max_ttl: 30 * DAY,
-        ..Parameters::default()
-    };
+    let longer = Parameters::default().with_max_ttl(30 * DAY);
     let lenient = Rules::new(super::attackers::network(), &longer);
     let now = now();
     let rules = rules();

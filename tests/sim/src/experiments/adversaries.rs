@@ -173,10 +173,7 @@ impl Paths {
     }
 
     fn config(self) -> Arc<Config> {
-        let parameters = Parameters {
-            k: K as u16,
-            ..Parameters::default()
-        };
+        let parameters = Parameters::default().with_k(K as u16);
         let mut config = Config::for_network(&parameters);
         if self == Self::One {
             config.tuning.max_paths = 1;

@@ -85,10 +85,7 @@ fn run(setup: &Setup<'_>) -> Report {
     for law in LAWS.iter().filter(|law| law.k < 20 || setup.nodes <= LARGE) {
         let mut points = Vec::new();
         for nodes in sizes(setup.nodes) {
-            let config = Config::for_network(&Parameters {
-                k: law.k,
-                ..Parameters::default()
-            });
+            let config = Config::for_network(&Parameters::default().with_k(law.k));
             let mut world = join(setup, nodes, config);
             let mut greedy = greedy(&mut world, routes);
             let mut lookups = lookups(&mut world, routes.min(4 * nodes));

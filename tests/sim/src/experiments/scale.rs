@@ -134,10 +134,7 @@ fn run(setup: &Setup<'_>) -> Report {
 
 fn build(setup: &Setup<'_>, nodes: usize) -> World {
     let k = u16::try_from(k_of(setup.nodes)).unwrap_or(20);
-    let mut config = Config::for_network(&Parameters {
-        k,
-        ..Parameters::default()
-    });
+    let mut config = Config::for_network(&Parameters::default().with_k(k));
     if setup.nodes > LARGE {
         // Each replacement contact would add a tenth to such a table.
         config.table.replacements = 0;

@@ -236,7 +236,8 @@ impl<'a> Names<'a> {
     /// the latest version that this node has completely, which outlasts the record.
     ///
     /// A name that this node knows needs no peer. A member asks the other members only for an unknown
-    /// name, and while it has compared its pins with none of them.
+    /// name, and while it has compared its pins with none of them. No quorum confirms the result,
+    /// so a node that is cut off may return an earlier version.
     ///
     /// # Errors
     /// [`PinError::UnknownName`], [`PinError::UnknownSharedName`], [`PinError::Ambiguous`],

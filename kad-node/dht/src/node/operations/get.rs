@@ -57,7 +57,7 @@ impl<K, T> Get<K, T> {
     }
 
     /// Sets the number of answers that confirm the read. Default: enough answers to overlap with
-    /// the default quorum of a write.
+    /// the default quorum of a write. 0 counts as 1.
     pub fn quorum(mut self, quorum: impl Into<Option<usize>>) -> Self
     where
         K: HasReadQuorum,

@@ -71,6 +71,9 @@ impl<K> Put<K> {
     /// Sets the number of acknowledgements after which the write returns, and without which it
     /// fails. With 1, a node that is cut off writes to its own store. Default: the [quorum
     /// rule](kad_core::quorum), which needs at least a majority of the replica set.
+    ///
+    /// 0 counts as 1. With more than the replication factor, the record is stored, and the write
+    /// fails.
     pub fn quorum(mut self, quorum: impl Into<Option<usize>>) -> Self {
         self.options().quorum = quorum.into();
         self
