@@ -149,13 +149,17 @@ async def test_a_flood_from_60_subnets_removes_nothing_and_locks_no_sender_out()
     ttl, subnets = 60, 60
     ttl_flag = ("--ttl", f"{ttl}s")
     network = Network(NAME, max_ttl=ttl)
-    with Internet(0, f'[parameters]\nmax_ttl = "{ttl}s"\n', later=3) as internet:
+    with Internet(0, f'[parameters]\nmax_ttl = "{ttl}s"\n', later=4) as internet:
         home, data = internet.home("home", "cone"), ("--data", str(internet.directory / "data"))
         victim = await asyncio.to_thread(internet.start, *SERVER, "--max-storage", "8MB")
         publisher = await asyncio.to_thread(internet.start, *SERVER, "--no-store", *data)
 
         async def sender(source: str) -> Sender:
             return Sender(await Peer.dial(victim.v4, source, network=network), ttl)
+
+        async def add_node() -> None:
+            spare = await asyncio.to_thread(internet.start)
+            assert await asyncio.to_thread(spare.errors.wait, lambda line: "joined" in line, GENEROUS_SECONDS)
 
         hostile = [await sender(f"66.{100 + subnet}.0.1") for subnet in range(subnets)]
         # A hostile subnet sends the pinned value first, so that it counts for that subnet until it is republished.
@@ -195,8 +199,12 @@ async def test_a_flood_from_60_subnets_removes_nothing_and_locks_no_sender_out()
             late = await sender("66.2.0.1")
             await late.store([Immutable(os.urandom(MAX_CHUNK))])
 
-            spare = await asyncio.to_thread(internet.start)
-            assert await asyncio.to_thread(spare.errors.wait, lambda line: "joined" in line, GENEROUS_SECONDS)
+            # The full node still counts, so a majority takes two nodes with space.
+            await add_node()
+            without_quorum = await put(internet, home, large, *ttl_flag)
+            assert without_quorum.get("code") == "no_space", without_quorum
+
+            await add_node()
             elsewhere = await put(internet, home, large, *ttl_flag)
             assert elsewhere["status"] == 0 and await is_readable(internet, home, elsewhere, large), elsewhere
             assert not any(flood.done() for flood in floods) and publisher.process.poll() is None
