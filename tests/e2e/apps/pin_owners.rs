@@ -142,8 +142,15 @@ fn two_new_members_stop_counting_a_revoked_machine_that_they_have_never_met() {
     testing::run(1, async |network| {
         let [a, b] = family(&network, ["a", "b"]).await;
         network.crash(&b.node).await;
-        let new = family(&network, ["c", "d"]).await;
+        let new = [
+            Machine::start(&network, "c", 0).await,
+            Machine::start(&network, "d", 0).await,
+        ];
         network.sleep(MINUTE).await;
+        for machine in &new {
+            assert!(!machine.is_healthy().await);
+        }
+
         let members = a.node.members();
         let revocation = members.revoke_now(&authority(), &b.name.into()).await;
         revocation.unwrap();
@@ -154,6 +161,7 @@ fn two_new_members_stop_counting_a_revoked_machine_that_they_have_never_met() {
                 (stored.replicas.replicas, stored.replicas.replication_factor),
                 (3, 3)
             );
+            assert!(machine.is_healthy().await);
         }
     });
 }
