@@ -100,7 +100,7 @@ fn run(setup: &Setup<'_>) -> Report {
     for (index, (class, data, parity)) in COMPARED.into_iter().enumerate() {
         let replicas = Config::default().replicas(class);
         let stripes = CHUNKS.div_ceil(data);
-        let replicas = f64::from(CHUNKS + stripes * parity) * replicas as f64 / f64::from(CHUNKS);
+        let overhead = f64::from(CHUNKS + stripes * parity) * replicas as f64 / f64::from(CHUNKS);
         let lost = f64::from(stripes)
             * more_than(
                 parity,
@@ -119,7 +119,7 @@ fn run(setup: &Setup<'_>) -> Report {
         report.push(Row::new(
             format!("{name}: stored"),
             "times its size",
-            replicas,
+            overhead,
         ));
         let row = Row::new(format!("{name}: readable"), "nines", nines);
         report.push(match index {
