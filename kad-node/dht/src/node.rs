@@ -43,8 +43,8 @@ use kad_net::wire::{Codec, Scope};
 use kad_net::{BoxFuture, TransportStats};
 use kad_store::{Reader, StoreError};
 use parking_lot::Mutex;
-use tokio::sync::broadcast;
 use tokio::sync::watch::Receiver;
+use tokio::sync::{Semaphore, broadcast};
 
 pub use self::call::CallError;
 pub(crate) use self::connect::PeerConnector;
@@ -106,8 +106,10 @@ pub(super) struct Inner {
     pub(super) keypair: Arc<Keypair>,
     pub(super) network: NetworkId,
     pub(super) rules: Rules,
-    /// The configuration of the state machine.
+    /// The configuration of the state machine, without its reserve of queries.
     pub(super) config: Config,
+    /// One permit for each key that bulk reads may query concurrently. It is never closed.
+    pub(super) bulk_reads: Semaphore,
 
     pub(super) mode: Receiver<Mode>,
     /// `None` if the transport does not detect how the node can be reached.

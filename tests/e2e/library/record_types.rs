@@ -250,6 +250,27 @@ fn a_failed_write_of_a_batch_does_not_end_the_lease_of_a_successful_write() {
     });
 }
 
+#[test]
+fn a_bulk_read_returns_all_entries_of_many_keys() {
+    testing::run(9, async |network| {
+        let nodes = network.start_many(4, player()).await.unwrap();
+        let records = [("chess", "ann=2"), ("chess", "bob=1"), ("go", "ann=7")];
+        nodes[0]
+            .records::<Scores>()
+            .put_many(records)
+            .await
+            .unwrap();
+
+        let mut found = vec![Vec::new(); 3];
+        let keys = ["chess", "unknown", "go"];
+        let read = nodes[1].records::<Scores>().get_many(keys, |one| {
+            found[one.position as usize] = values(one.outcome.unwrap());
+        });
+        assert_eq!(read.quorum(4).await.unwrap().keys, 3);
+        assert_eq!(found, [vec!["ann=2", "bob=1"], vec![], vec!["ann=7"]]);
+    });
+}
+
 /// Writes a typed record and an announcement for each writer under one key, and reads them.
 fn read_popular_key(writers: usize, is_complete: bool) {
     testing::run(4, async |network| {

@@ -10,7 +10,7 @@ use kad_net::admission::{Gate, Gated, RULE_DEADLINE};
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
 use parking_lot::Mutex;
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 
 use super::Builder;
 use super::connectivity::Connectivity;
@@ -175,7 +175,7 @@ impl Builder {
             tasks.spawn_finite("calls", serving);
         }
         let driver = tokio::spawn(Driver::run(DriverParts {
-            machine: Kademlia::new(id, config.clone(), seed, clock.now())
+            machine: Kademlia::new(id, with_query_reserve(&config), seed, clock.now())
                 .with_storing_nodes(storing_nodes)
                 .with_shared_addresses(self.closed_network.is_some()),
             clock,
@@ -261,6 +261,7 @@ impl Builder {
             network,
             rules,
             config: Config::clone(&config),
+            bulk_reads: Semaphore::new(config.max_queries.min(Semaphore::MAX_PERMITS)),
 
             mode,
             reachability,
@@ -360,4 +361,13 @@ impl Builder {
         }
         Ok(config)
     }
+}
+
+/// Raises the limit on queries by a quarter. Bulk reads keep `max_queries` queries running, and
+/// would otherwise starve other calls and the tasks of the node.
+fn with_query_reserve(config: &Config) -> Arc<Config> {
+    let mut config = config.clone();
+    let reserve = config.max_queries.div_ceil(4);
+    config.max_queries = config.max_queries.saturating_add(reserve);
+    Arc::new(config)
 }

@@ -4,20 +4,19 @@
 //! sorted by key, and stored region by region: one lookup for a region, then batches of STORE. The
 //! more keys fall into one region, the more requests this saves: 1,200 small values in a network of
 //! 150 nodes take 0.7 requests each, instead of 24.
-//!
-//! Reads only run in parallel. A read ends at the first holder, after two to four requests, while a
-//! lookup of a whole region takes forty. In simulations of 150 and 1,000 nodes, reads in the order
-//! of the keys took 3.3 and 2.3 requests each, and 3.6 and 2.2 in random order.
 
 mod batches;
+mod duplicates;
+mod reads;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::operation::Draft;
 use kad_core::outcome::WrittenMany;
-use kad_core::{Command, Key, Kind, Read, RecordError};
+use kad_core::{Command, Key, RecordError};
 
 use self::batches::batches;
-use super::{Node, PutOptions, Stored, Value};
+pub(super) use self::reads::ReadKind;
+use super::{Node, PutOptions, Stored};
 use crate::NodeError;
 
 /// Records that a call holds in memory at a time.
@@ -30,10 +29,6 @@ const MAX_BUFFERED_BYTES: usize = 32 << 20;
 /// Regions that are stored in parallel. Each has up to 2 k STOREs in flight.
 pub(super) const PARALLEL_REGIONS: usize = 4;
 
-/// Reads that run in parallel: a sixteenth of the queries that an
-/// application can run.
-const PARALLEL_KEYS: usize = 16;
-
 /// Records that are hashed or checked between two yields to the runtime.
 const CREATED_PER_YIELD: u64 = 32;
 
@@ -43,7 +38,7 @@ const CREATED_PER_YIELD: u64 = 32;
 pub struct KeyOutcome<T> {
     /// The index of the key in the input, from 0.
     pub position: u64,
-    /// The key.
+    /// The key in the DHT. For a pair or a typed record, it is the hash of the given key.
     pub key: Key,
     /// The outcome, as for a single key.
     pub outcome: Result<T, NodeError>,
@@ -73,7 +68,11 @@ struct Item {
 
 impl Item {
     fn bytes(&self) -> usize {
-        self.draft.value().map_or(0, <[u8]>::len)
+        let value_bytes = self.draft.value().map_or(0, <[u8]>::len);
+        match &self.draft {
+            Draft::Pair { key, .. } => key.len() + value_bytes,
+            _ => value_bytes,
+        }
     }
 }
 
@@ -110,42 +109,25 @@ impl<F> Reporter<F> {
         {
             return Err(NodeError::Stopped);
         }
-        self.report.keys += 1;
-        self.report.failed += u64::from(outcome.is_err());
-        (self.done)(KeyOutcome {
+        self.pass_on(KeyOutcome {
             position,
             key,
             outcome,
         });
         Ok(())
     }
+
+    fn pass_on<T>(&mut self, one: KeyOutcome<T>)
+    where
+        F: FnMut(KeyOutcome<T>),
+    {
+        self.report.keys += 1;
+        self.report.failed += u64::from(one.outcome.is_err());
+        (self.done)(one);
+    }
 }
 
 impl Node {
-    /// Reads many values by their hashes, and calls `done` for each as it arrives.
-    pub(super) async fn read_many(
-        &self,
-        keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
-        done: impl FnMut(KeyOutcome<Option<Value>>) + Send,
-    ) -> Result<BatchReport, NodeError> {
-        let mut reads = stream::iter((0..).zip(keys))
-            .map(|(position, key)| async move {
-                (
-                    position,
-                    key,
-                    self.find(key, Kind::Immutable, Read::First, None).await,
-                )
-            })
-            .buffer_unordered(PARALLEL_KEYS);
-        let mut reporter = Reporter::new(done);
-        while let Some((position, key, found)) = reads.next().await {
-            reporter.count_queries(1, found.as_ref().map_or(0, |(_, stats)| stats.requests));
-            let value = found.map(|(found, stats)| Value::of(&found.records, stats));
-            reporter.add(position, key, value)?;
-        }
-        Ok(reporter.report)
-    }
-
     pub(super) async fn put_drafts(
         &self,
         drafts: impl Iterator<Item = (Key, Result<Draft, RecordError>)> + Send,
@@ -174,7 +156,7 @@ impl Node {
             }
 
             if buffered.len() == MAX_BUFFERED || bytes >= MAX_BUFFERED_BYTES {
-                self.put_by_region(std::mem::take(&mut buffered), options, &mut reporter)
+                self.put_distinct(std::mem::take(&mut buffered), options, &mut reporter)
                     .await?;
                 bytes = 0;
             } else if position.is_multiple_of(CREATED_PER_YIELD) {
@@ -182,7 +164,7 @@ impl Node {
             }
         }
 
-        self.put_by_region(buffered, options, &mut reporter).await?;
+        self.put_distinct(buffered, options, &mut reporter).await?;
         Ok(reporter.report)
     }
 

@@ -36,11 +36,14 @@ impl Node {
         quorum: Option<usize>,
     ) -> Result<Listing<Entry>, NodeError> {
         let (found, _) = self.find(key, kind, Read::Quorum, quorum).await?;
+        Ok(self.entries_of(&found))
+    }
 
+    pub(super) fn entries_of(&self, found: &outcome::Found<NodeAddress>) -> Listing<Entry> {
         let to_entry = |record| self.inner.policy.entry(record);
         let mut items = Vec::from_iter(found.records.iter().map(to_entry));
         items.sort_by_key(|entry| entry.subkey);
-        Ok(Listing::new(items, found.is_complete, found.is_confirmed()))
+        Listing::new(items, found.is_complete, found.is_confirmed())
     }
 
     /// At least `count` providers if there are enough, chosen at random.

@@ -1,7 +1,8 @@
 //! Reads of the kinds with one record for each key: signed records and key-value pairs.
 
-use kad_core::outcome::QueryStats;
+use kad_core::outcome::{Found, QueryStats};
 use kad_core::{Key, Kind, NodeId, Read, Record, UnixTime};
+use kad_net::quic::NodeAddress;
 
 use super::{Node, Pair, SignedValue};
 use crate::{NodeError, Refusal};
@@ -50,17 +51,21 @@ impl Node {
         kind: Kind,
         quorum: Option<usize>,
     ) -> Result<NewestVersion, NodeError> {
-        let (mut found, stats) = self.find(key, kind, Read::Quorum, quorum).await?;
-        Ok(NewestVersion {
-            record: found.records.pop(),
-            holders: found.holders.len(),
-            stats,
-            is_confirmed: found.is_confirmed(),
-        })
+        let (found, stats) = self.find(key, kind, Read::Quorum, quorum).await?;
+        Ok(NewestVersion::new(found, stats))
     }
 }
 
 impl NewestVersion {
+    pub(super) fn new(mut found: Found<NodeAddress>, stats: QueryStats) -> Self {
+        Self {
+            record: found.records.pop(),
+            holders: found.holders.len(),
+            stats,
+            is_confirmed: found.is_confirmed(),
+        }
+    }
+
     /// The version, unless it is a tombstone or has expired.
     pub(super) fn version(&self, now: UnixTime) -> Option<SignedValue> {
         let record = self.record.as_ref()?;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::operation::Draft;
-use kad_core::record::chosen_key;
-use kad_core::{Key, Keypair, Record, RecordError, RecordTypeId};
+use kad_core::record::{MAX_SIGNED_VALUE, chosen_key};
+use kad_core::{Key, Keypair, Kind, Record, RecordError, RecordTypeId};
 
 use crate::NodeError;
 use crate::node::{BatchReport, KeyOutcome, Node, PutOptions, Stored};
@@ -23,6 +23,9 @@ pub(super) enum Write {
 
 /// Many records of one kind to write. A `payload` of `None` withdraws the announcements.
 pub(super) enum WriteMany<'a> {
+    Pairs {
+        pairs: Items<'a, (Bytes, Bytes)>,
+    },
     Immutable {
         values: Items<'a, Bytes>,
     },
@@ -86,6 +89,9 @@ impl Node {
     ) -> Result<BatchReport, NodeError> {
         let drafts =
             match what {
+                WriteMany::Pairs { pairs } => Items::new(
+                    pairs.map(|(key, value)| (chosen_key(&key), self.pair_draft(key, value))),
+                ),
                 WriteMany::Immutable { values } => Items::new(values.map(|value| {
                     let draft = Draft::Immutable(value);
                     (draft.slot().key, Ok(draft))
@@ -112,6 +118,20 @@ impl Node {
                 }
             };
         self.put_drafts(drafts, options, done).await
+    }
+
+    /// Checks the size early, so that an invalid value does not replace an earlier value of its key
+    /// in the same input.
+    fn pair_draft(&self, key: Bytes, value: Bytes) -> Result<Draft, RecordError> {
+        if value.len() > MAX_SIGNED_VALUE.min(self.rules().max_value) {
+            return Err(RecordError::TooLarge);
+        }
+        self.checked_key(Kind::KeyValue, &key)?;
+        Ok(Draft::Pair {
+            writer: self.inner.keypair.clone(),
+            key,
+            value: Some(value),
+        })
     }
 
     fn typed_draft(

@@ -1,12 +1,13 @@
 //! The operations on immutable values.
 
 use kad_core::operation::Draft;
-use kad_core::{Key, Read};
+use kad_core::{Key, Kind, Read};
 
 use super::dispatch::{Items, Write, WriteMany};
 use super::kind::Immutable;
 use super::{Get, GetMany, Put, PutMany, to_bytes};
 use crate::node::KeyOutcome;
+use crate::node::many::ReadKind;
 use crate::{Node, Value};
 
 /// The immutable values of a network, as returned by [`Node::immutable`]. The key of a value is its
@@ -53,7 +54,13 @@ impl ImmutableValues<'_> {
         self,
         keys: impl IntoIterator<Item = Key, IntoIter: Send + 'a>,
         done: impl FnMut(KeyOutcome<Option<Value>>) + Send + 'a,
-    ) -> GetMany<'a> {
-        GetMany::new(self.node, Items::new(keys.into_iter()), done)
+    ) -> GetMany<'a, Immutable> {
+        let keys = Items::new(keys.into_iter().map(|key| (key, Ok(()))));
+        let what = ReadKind {
+            kind: Kind::Immutable,
+            read: Read::First,
+            convert: |_, found, stats| Value::of(&found.records, stats),
+        };
+        GetMany::new(self.node, keys, what, done)
     }
 }

@@ -9,14 +9,16 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use kad_core::{Key, Keypair};
+use kad_core::record::chosen_key;
+use kad_core::{Key, Keypair, RecordError};
 
 use super::dispatch::{Items, WriteMany};
-use super::kind::{Announcement, HasLease, HasOwner, HasTtl};
+use super::kind::{Announcement, HasLease, HasOwner, HasReadQuorum, HasTtl};
 use super::lazy::Lazy;
 use super::to_bytes;
+use crate::node::many::ReadKind;
 use crate::node::{BatchReport, KeyOutcome, PutOptions};
-use crate::{Node, NodeError, Stored, Value};
+use crate::{Node, NodeError, Stored};
 
 type Batch<'a> = BoxFuture<'a, Result<BatchReport, NodeError>>;
 
@@ -93,6 +95,12 @@ impl<'a, K> PutMany<'a, K> {
         self
     }
 
+    /// [Waits for all holders](super::Put::wait_for_all) of each record.
+    pub fn wait_for_all(mut self) -> Self {
+        self.write.arguments().options.wait_for_all = true;
+        self
+    }
+
     /// Sets the [TTL](super::Put::ttl) of each record.
     pub fn ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self
     where
@@ -147,37 +155,81 @@ impl<K> fmt::Debug for PutMany<'_, K> {
     }
 }
 
-/// The read of many keys, 16 at a time. It can be spawned unless its input or its callback borrows
-/// data.
+/// The read of many keys of the [kind](super::kind) `K`. It can be spawned unless its input or its
+/// callback borrows data.
+///
+/// The callback gets one outcome for each key, in no particular order. The failure of one key does
+/// not stop the read.
+///
+/// At most 256 keys ([`max_queries`](kad_core::Config::max_queries)) are taken from the input at a
+/// time. All bulk reads of a node share that number of queries, and other calls have a reserve of
+/// a further quarter.
 ///
 /// # Errors
 /// [`NodeError::Stopped`]. The callback gets the errors of single keys.
 ///
+/// # Panics
+/// Setting an option after the first poll panics, and so does a poll outside of a Tokio runtime.
+///
 /// # Cancel safety
 /// Dropping the future cancels the requests in flight.
 #[must_use = "a read does nothing until it is awaited or spawned"]
-pub struct GetMany<'a>(Batch<'a>);
+pub struct GetMany<'a, K> {
+    /// The read, whose argument is its quorum.
+    read: Lazy<'a, Option<usize>, Batch<'a>>,
+    kind: PhantomData<fn() -> K>,
+}
 
-impl<'a> GetMany<'a> {
-    pub(super) fn new(
+impl<'a, K> GetMany<'a, K> {
+    pub(super) fn new<T: 'a>(
         node: &Node,
-        keys: Items<'a, Key>,
-        done: impl FnMut(KeyOutcome<Option<Value>>) + Send + 'a,
+        keys: Items<'a, (Key, Result<(), RecordError>)>,
+        what: ReadKind<T>,
+        done: impl FnMut(KeyOutcome<T>) + Send + 'a,
     ) -> Self {
         let node = node.clone();
-        Self(async move { node.read_many(keys, done).await }.boxed())
+        let start = |quorum| async move { node.read_many(keys, what, quorum, done).await }.boxed();
+        Self {
+            read: Lazy::new(None, start),
+            kind: PhantomData,
+        }
+    }
+
+    /// The read of a kind whose keys the writer chooses.
+    pub(super) fn with_chosen_keys<T: 'a>(
+        node: &Node,
+        keys: impl Iterator<Item: AsRef<[u8]>> + Send + 'a,
+        what: ReadKind<T>,
+        done: impl FnMut(KeyOutcome<T>) + Send + 'a,
+    ) -> Self {
+        let reader = node.clone();
+        let kind = what.kind;
+        let keys = keys.map(move |key| match reader.checked_key(kind, key.as_ref()) {
+            Ok(key) => (key, Ok(())),
+            Err(error) => (chosen_key(key.as_ref()), Err(error)),
+        });
+        Self::new(node, Items::new(keys), what, done)
+    }
+
+    /// Sets the [quorum](super::Get::quorum) of each key.
+    pub fn quorum(mut self, quorum: impl Into<Option<usize>>) -> Self
+    where
+        K: HasReadQuorum,
+    {
+        *self.read.arguments() = quorum.into();
+        self
     }
 }
 
-impl Future for GetMany<'_> {
+impl<K> Future for GetMany<'_, K> {
     type Output = Result<BatchReport, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.poll_unpin(context)
+        self.read.running().poll_unpin(context)
     }
 }
 
-impl fmt::Debug for GetMany<'_> {
+impl<K> fmt::Debug for GetMany<'_, K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GetMany").finish_non_exhaustive()
     }

@@ -1,12 +1,15 @@
 //! The operations on key-value pairs.
 
-use kad_core::Kind;
 use kad_core::operation::Draft;
 use kad_core::record::Slot;
+use kad_core::{Kind, Read};
 
-use super::dispatch::Write;
+use super::dispatch::{Items, Write, WriteMany};
 use super::kind::{Deletion, KeyValue};
-use super::{Get, Put, Watch, to_bytes};
+use super::{Get, GetMany, Put, PutMany, Watch, to_bytes};
+use crate::node::KeyOutcome;
+use crate::node::many::ReadKind;
+use crate::node::signed::NewestVersion;
 use crate::{Change, Node, NodeError, Pair};
 
 impl Node {
@@ -81,6 +84,63 @@ impl Node {
                 value: None,
             }),
         )
+    }
+
+    /// Stores many pairs of a key and a value, as [`put`](Self::put) does for one.
+    ///
+    /// ```
+    /// # use kad_dht::Node;
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = Node::builder().listen("127.0.0.1:0".parse()?).spawn().await?;
+    /// node.put_many([("France", "Paris"), ("Peru", "Lima")]).await?;
+    ///
+    /// let countries = ["France", "Peru", "Atlantis"];
+    /// let report = node
+    ///     .get_many(countries, |read| {
+    ///         let country = countries[read.position as usize];
+    ///         match read.outcome {
+    ///             Ok(Some(pair)) => println!("{country}: {:?}", pair.value),
+    ///             Ok(None) => println!("{country}: not found"),
+    ///             Err(error) => eprintln!("{country}: {error}"),
+    ///         }
+    ///     })
+    ///     .await?;
+    /// assert_eq!(report.failed, 0);
+    /// # node.shutdown().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The write is not atomic: each pair succeeds or fails independently.
+    ///
+    /// If a key occurs several times, its last value wins. An earlier value may be skipped. It then
+    /// gets the outcome of the value that replaces it, with
+    /// [`Stored::is_superseded`](crate::Stored::is_superseded).
+    pub fn put_many<'a, K: AsRef<[u8]>, V: AsRef<[u8]>>(
+        &self,
+        pairs: impl IntoIterator<Item = (K, V), IntoIter: Send + 'a>,
+    ) -> PutMany<'a, KeyValue> {
+        let copy = |(key, value)| (to_bytes(key), to_bytes(value));
+        let pairs = Items::new(pairs.into_iter().map(copy));
+        PutMany::new(self, WriteMany::Pairs { pairs })
+    }
+
+    /// Reads many keys, as [`get`](Self::get) does for one. `done` gets each outcome as it arrives,
+    /// and must not block. [`put_many`](Self::put_many) has an example.
+    pub fn get_many<'a>(
+        &self,
+        keys: impl IntoIterator<Item: AsRef<[u8]>, IntoIter: Send + 'a>,
+        done: impl FnMut(KeyOutcome<Option<Pair>>) + Send + 'a,
+    ) -> GetMany<'a, KeyValue> {
+        let what = ReadKind {
+            kind: Kind::KeyValue,
+            read: Read::Quorum,
+            convert: |node, found, stats| {
+                let newest = NewestVersion::new(found, stats);
+                newest.version(node.now()).map(Pair::new)
+            },
+        };
+        GetMany::with_chosen_keys(self, keys.into_iter(), what, done)
     }
 
     /// Reports the current value of a key, and then each new value, deletion and expiry.

@@ -1,11 +1,13 @@
 //! The operations on records of the application's own types.
 
 use kad_core::record::Slot;
-use kad_core::{Kind, Listing, RecordType, RecordTypeId, Subkey};
+use kad_core::{Kind, Listing, Read, RecordType, RecordTypeId, Subkey};
 
 use super::dispatch::{Items, Write, WriteMany};
 use super::kind::Typed;
-use super::{Get, Put, PutMany, Watch, to_bytes};
+use super::{Get, GetMany, Put, PutMany, Watch, to_bytes};
+use crate::node::KeyOutcome;
+use crate::node::many::ReadKind;
 use crate::{Entry, Node, NodeError};
 
 /// The records of one [`RecordType`], as returned by [`Node::records`].
@@ -111,6 +113,21 @@ impl Records<'_> {
             records: Items::new(records.into_iter().map(copy)),
         };
         PutMany::new(self.node, what)
+    }
+
+    /// Reads many keys, as [`get`](Self::get) does for one. `done` gets the entries of each key as
+    /// they arrive, and must not block.
+    pub fn get_many<'a>(
+        self,
+        keys: impl IntoIterator<Item: AsRef<[u8]>, IntoIter: Send + 'a>,
+        done: impl FnMut(KeyOutcome<Listing<Entry>>) + Send + 'a,
+    ) -> GetMany<'a, Typed> {
+        let what = ReadKind {
+            kind: self.kind(),
+            read: Read::Quorum,
+            convert: |node, found, _| node.entries_of(&found),
+        };
+        GetMany::with_chosen_keys(self.node, keys.into_iter(), what, done)
     }
 
     /// Ends this node's lease of one record, which stays until it expires. Returns whether it was
