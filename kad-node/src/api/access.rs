@@ -78,7 +78,7 @@ impl ApiAccess {
         }
     }
 
-    /// Adds a token that allows only GET, HEAD and download links.
+    /// Adds a token that allows only GET, HEAD, batch reads and download links.
     #[must_use]
     pub fn read_token(self, token: &str) -> Self {
         Self {
@@ -97,8 +97,10 @@ impl ApiAccess {
     }
 
     fn check(&self, request: &Request, sessions: &Tickets<()>) -> Result<(), Problem> {
-        let is_reading =
-            request.method().is_safe() || request.uri().path().starts_with("/v1/links/");
+        let path = request.uri().path();
+        let is_reading = request.method().is_safe()
+            || path == "/v1/batch/kv/get"
+            || path.starts_with("/v1/links/");
         match bearer(request.headers()).map(|token| (token, Some(blake3::hash(token.as_bytes())))) {
             Some((token, hash)) if hash == self.token || sessions.contains(token) => Ok(()),
             Some((_, hash)) if hash == self.read_token => {

@@ -92,6 +92,7 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
         &shared.queues.small_uploads,
         &shared.queues.downloads,
         &shared.queues.gateway,
+        &shared.queues.batches,
     ];
     let health = api.recent_health().await;
     let stats = node.diagnostics().stats().await?;

@@ -23,6 +23,7 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Forgotten,
     Forwarded,
     Forwarding,
+    GetOutcome,
     Health,
     Leases,
     Leaving,
@@ -44,12 +45,14 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Problem,
     Providers,
     Pruned,
+    PutOutcome,
     Record,
     Recovered,
     Revoked,
     Services,
     Status,
     StoredFile,
+    TextOrBase64,
     Tunnel,
     Unpinned,
     Verified,
@@ -133,6 +136,10 @@ fn operations() -> Vec<Operation> {
         op("put /v1/kv/{pair}", "putPair", "Store the body, of up to 64 KiB, under a key; any node may, and the last write wins")
             .query::<WriteQuery>().body().json::<Written>(200),
         op("delete /v1/kv/{pair}", "deletePair", "Delete the value of a key").query::<QuorumQuery>().json::<Written>(200),
+        op("post /v1/batch/kv/put", "putPairs", "Store many pairs, each given as [KEY, VALUE]; the last value of a key wins")
+            .query::<WriteQuery>().batch::<PutOutcome>(pair(), MAX_BATCH_PAIRS),
+        op("post /v1/batch/kv/get", "getPairs", "Read the values of many keys; the read-only token allows it")
+            .query::<ReadQuery>().batch::<GetOutcome>(schema::<TextOrBase64>(), MAX_BATCH_KEYS),
         op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem), recovered").resumable(),
         op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not republished")
             .query::<QuorumQuery>().body().json::<Written>(200),
@@ -187,6 +194,10 @@ fn schema<T: ToSchema>() -> Value {
 
 fn binary() -> Value {
     json!({ "type": "string", "format": "binary" })
+}
+
+fn pair() -> Value {
+    json!({ "type": "array", "items": schema::<TextOrBase64>(), "minItems": 2, "maxItems": 2 })
 }
 
 impl Operation {
@@ -281,6 +292,34 @@ impl Operation {
         self.fields["requestBody"] =
             json!({ "content": { "application/octet-stream": { "schema": binary() } } });
         self
+    }
+
+    /// Takes an array of at most `limit` items, and returns an outcome `T` for each item.
+    fn batch<T: ToSchema>(mut self, item: Value, limit: usize) -> Self {
+        let items = json!({ "type": "array", "items": item, "maxItems": limit });
+        self.fields["requestBody"] = json!({
+            "description": "At most 2 MiB.",
+            "required": true,
+            "content": { "application/json": { "schema": items } },
+        });
+
+        let outcomes = json!({
+            "type": "object",
+            "required": ["failed", "outcomes"],
+            "properties": {
+                "failed": {
+                    "description": "The number of problems, without `not_found`.",
+                    "type": "integer",
+                    "minimum": 0,
+                },
+                "outcomes": {
+                    "description": "One outcome for each item, in the order of the request.",
+                    "type": "array",
+                    "items": schema::<T>(),
+                },
+            },
+        });
+        self.content(200, "application/json", outcomes)
     }
 
     fn response(&mut self, status: u16) -> &mut Value {

@@ -1,6 +1,7 @@
 //! The routes of the API.
 
 mod bans;
+mod batches;
 mod browsers;
 mod events;
 mod files;
@@ -74,6 +75,8 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/dashboard", post(browsers::open_dashboard))
         .route("/v1/garbage", delete(pins::collect_garbage))
         .route("/v1/kv/{*key}", get(key_value::get).put(key_value::put).delete(key_value::delete))
+        .route("/v1/batch/kv/put", post(batches::put))
+        .route("/v1/batch/kv/get", post(batches::get))
         .route("/v1/watch/kv/{*key}", get(key_value::watch))
         .route("/v1/records", post(records::put_signed))
         .route("/v1/records/{record}", get(records::get).put(records::put).delete(records::delete))

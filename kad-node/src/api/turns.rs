@@ -43,6 +43,8 @@ pub(super) struct Queues {
     pub(super) downloads: Queue,
     /// The downloads of the gateway, whose clients are not trusted with the turns of the API.
     pub(super) gateway: Queue,
+    /// Each batch of key-value pairs holds up to 16 MiB of values.
+    pub(super) batches: Queue,
     /// Event streams never end, so a further stream is refused.
     pub(super) event_streams: Arc<Semaphore>,
 }
@@ -54,6 +56,7 @@ impl Default for Queues {
             small_uploads: Queue::new(64, Duration::ZERO),
             downloads: Queue::new(128, Duration::from_secs(5)),
             gateway: Queue::new(64, Duration::from_secs(5)),
+            batches: Queue::new(16, Duration::from_secs(5)),
             event_streams: Arc::new(Semaphore::new(512)),
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Keys and node ids are 64 hexadecimal digits, and sizes are bytes. Later versions may add fields.
 
+mod batches;
 mod browsers;
 mod files;
 mod members;
@@ -11,6 +12,7 @@ mod records;
 mod services;
 mod time;
 
+pub(crate) use self::batches::*;
 pub(crate) use self::browsers::*;
 pub(crate) use self::files::*;
 pub(crate) use self::members::*;

@@ -14,13 +14,13 @@ use percent_encoding::percent_decode_str;
 use super::events;
 use super::options::quorum;
 use super::records::{change_event, etag, last_event_id, respond_with_value};
-use crate::Stored;
 use crate::api::Api;
 use crate::api::extract::{Query, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{
     Code, Problem, QuorumQuery, ReadQuery, Record, WRITER_HEADER, WriteQuery, Written,
 };
+use crate::{Key, Pair, Stored};
 
 /// The key at the end of a path: any bytes, percent-encoded. Its slashes need not be encoded.
 pub(super) struct KeyPath(Vec<u8>);
@@ -47,8 +47,7 @@ pub(super) async fn get(
 ) -> Result<Response, Problem> {
     let found = api.node.get(&key).quorum(quorum(query.quorum)?).await?;
     let Some(pair) = found else {
-        let detail = "the key has no value: it was never written, was deleted, or has expired";
-        return Err(Problem::new(Code::NotFound, detail));
+        return Err(not_found());
     };
     let response = respond_with_value(
         &headers,
@@ -69,13 +68,8 @@ pub(super) async fn watch(
 ) -> Result<Response, Problem> {
     let changes = api.node.watch(&key)?.after(last_event_id(&headers)?);
     let key = chosen_key(&key);
-    let updates = changes.map_ok(move |change| {
-        change_event(key, change, |pair| Record {
-            confirmed: pair.is_confirmed,
-            writer: Some(pair.writer.to_string()),
-            ..Record::written(key, pair.version, &pair.value, Some(pair.expires))
-        })
-    });
+    let updates =
+        changes.map_ok(move |change| change_event(key, change, |pair| pair_record(key, &pair)));
     events::respond(&api, connection, updates.boxed())
 }
 
@@ -106,7 +100,7 @@ pub(super) async fn delete(
 }
 
 /// A client must not take a write for a compare-and-swap.
-fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
+pub(super) fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
     if headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH) {
         let problem =
             Problem::invalid("a write of a key-value pair takes no condition: the last write wins");
@@ -116,9 +110,26 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 fn respond(api: &Api, key: &[u8], stored: &Stored, is_leased: bool) -> Response {
-    let written = Written {
+    let written = written_pair(api, key, stored, is_leased);
+    ([(ETAG, etag(stored.version))], Json(written)).into_response()
+}
+
+pub(super) fn written_pair(api: &Api, key: &[u8], stored: &Stored, is_leased: bool) -> Written {
+    Written {
         name: Some(String::from_utf8_lossy(key).into_owned()),
         ..api.written(stored, api.node.id(), is_leased)
-    };
-    ([(ETAG, etag(stored.version))], Json(written)).into_response()
+    }
+}
+
+pub(super) fn pair_record(key: Key, pair: &Pair) -> Record {
+    Record {
+        confirmed: pair.is_confirmed,
+        writer: Some(pair.writer.to_string()),
+        ..Record::written(key, pair.version, &pair.value, Some(pair.expires))
+    }
+}
+
+pub(super) fn not_found() -> Problem {
+    let detail = "the key has no value: it was never written, was deleted, or has expired";
+    Problem::new(Code::NotFound, detail)
 }

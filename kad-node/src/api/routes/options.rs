@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::api::types::{Problem, QuorumQuery, WriteQuery};
 use crate::api::{Api, extract};
+use crate::operations::PutMany;
 use crate::operations::kind::{HasLease, HasTtl};
 use crate::{DEFAULT_TTL, Put, Stored};
 
@@ -28,6 +29,15 @@ impl WriteParameters {
     /// Sets all options of a put.
     pub(super) fn apply<K: HasTtl + HasLease>(self, put: Put<K>) -> Put<K> {
         let put = self.apply_quorum(put).ttl(self.ttl);
+        if self.republish { put.republish() } else { put }
+    }
+
+    /// Sets all options of a bulk write.
+    pub(super) fn apply_to_many<K: HasTtl + HasLease>(self, put: PutMany<'_, K>) -> PutMany<'_, K> {
+        let mut put = put.quorum(self.quorum).ttl(self.ttl);
+        if self.wait_for_all {
+            put = put.wait_for_all();
+        }
         if self.republish { put.republish() } else { put }
     }
 

@@ -1,0 +1,142 @@
+//! `/v1/batch/kv`: many key-value pairs in one request, with one outcome for each key.
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use futures::stream::{self, StreamExt as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::key_value::{check_unconditional, not_found, pair_record, written_pair};
+use super::options::quorum;
+use crate::api::Api;
+use crate::api::extract::{Query, small_body};
+use crate::api::server::Connection;
+use crate::api::turns::Turn;
+use crate::api::types::{
+    Code, Decoded, GetOutcome, MAX_BATCH_KEYS, MAX_BATCH_PAIRS, Problem, PutOutcome, ReadQuery,
+    WriteQuery, Written,
+};
+
+/// The largest body of a request in bytes, 2 MiB.
+const MAX_BODY: usize = 2 << 20;
+
+/// The bytes of a response that are encoded at a time. Exceeded by at most one outcome.
+const PIECE_BYTES: usize = 64 << 10;
+
+const SPLIT_REMEDY: &str = "split the batch into several requests";
+
+pub(super) async fn put(
+    State(api): State<Api>,
+    Query(query): Query<WriteQuery>,
+    connection: Connection,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    check_unconditional(&headers)?;
+    let turn = api.shared.queues.batches.turn(connection).await;
+    let pairs: Vec<(Decoded, Decoded)> = read_items(body, MAX_BATCH_PAIRS).await?;
+    let options = api.write_options(&query, api.node.rules().max_ttl).await?;
+
+    let mut outcomes = Vec::with_capacity(pairs.len());
+    let put = api
+        .node
+        .put_many(pairs.iter().map(|(key, value)| (key, value)));
+    let put = options.apply_to_many(put).on_outcome(|one| {
+        let (key, _) = &pairs[one.position as usize];
+        let outcome = match one.outcome {
+            Ok(stored) => PutOutcome::Written(Written {
+                previous: None,
+                ..written_pair(&api, key.as_ref(), &stored, options.republish)
+            }),
+            Err(error) => PutOutcome::Problem(error.into()),
+        };
+        outcomes.push((one.position, outcome));
+    });
+    // A node that stops may have sent a part of the batch.
+    let report = put.await.map_err(|error| Problem {
+        may_spread: true,
+        ..error.into()
+    })?;
+
+    outcomes.sort_unstable_by_key(|(position, _)| *position);
+    let outcomes = outcomes.into_iter().map(|(_, outcome)| outcome);
+    Ok(respond(turn, report.failed, outcomes))
+}
+
+pub(super) async fn get(
+    State(api): State<Api>,
+    Query(query): Query<ReadQuery>,
+    connection: Connection,
+    body: Body,
+) -> Result<Response, Problem> {
+    let quorum = quorum(query.quorum)?;
+    let turn = api.shared.queues.batches.turn(connection).await;
+    let keys: Vec<Decoded> = read_items(body, MAX_BATCH_KEYS).await?;
+
+    let mut reads = Vec::with_capacity(keys.len());
+    let get = api.node.get_many(keys, |read| reads.push(read));
+    let report = get.quorum(quorum).await?;
+
+    reads.sort_unstable_by_key(|read| read.position);
+    let outcomes = reads.into_iter().map(|read| match read.outcome {
+        Ok(Some(pair)) => GetOutcome::Record(pair_record(read.key, &pair)),
+        Ok(None) => GetOutcome::Problem(not_found()),
+        Err(error) => GetOutcome::Problem(error.into()),
+    });
+    Ok(respond(turn, report.failed, outcomes))
+}
+
+/// Reads a JSON array of at most `limit` items.
+async fn read_items<T: DeserializeOwned>(body: Body, limit: usize) -> Result<Vec<T>, Problem> {
+    let bytes = match small_body(body, MAX_BODY).await {
+        Err(problem) if problem.code == Code::TooLarge => {
+            let detail = format!("the batch is larger than {MAX_BODY} bytes");
+            return Err(Problem::new(Code::TooLarge, detail).with_hint(SPLIT_REMEDY));
+        }
+        result => result?,
+    };
+
+    let items: Vec<T> = serde_json::from_slice(&bytes)
+        .map_err(|error| Problem::invalid(format!("invalid batch: {error}")))?;
+    if items.len() > limit {
+        let detail = format!("the batch has {} keys; the limit is {limit}", items.len());
+        return Err(Problem::invalid(detail).with_hint(SPLIT_REMEDY));
+    }
+    Ok(items)
+}
+
+/// Sends `{"failed": N, "outcomes": [...]}`. The outcomes are encoded as the client reads them,
+/// because a value can take seven times its size in JSON.
+fn respond(
+    turn: Turn,
+    failed: u64,
+    outcomes: impl Iterator<Item: Serialize> + Send + 'static,
+) -> Response {
+    let mut outcomes = outcomes.enumerate();
+    let mut next_piece = Some(format!(r#"{{"failed":{failed},"outcomes":["#).into_bytes());
+    let pieces = std::iter::from_fn(move || {
+        let mut piece = next_piece.take()?;
+        for (position, outcome) in outcomes.by_ref() {
+            if position > 0 {
+                piece.push(b',');
+            }
+            if let Err(error) = serde_json::to_writer(&mut piece, &outcome) {
+                return Some(Err(Problem::new(Code::Internal, error)));
+            }
+            if piece.len() >= PIECE_BYTES {
+                next_piece = Some(Vec::new());
+                return Some(Ok(Bytes::from(piece)));
+            }
+        }
+
+        piece.extend(b"]}");
+        Some(Ok(Bytes::from(piece)))
+    });
+
+    let body = turn.into_body(stream::iter(pieces).boxed());
+    ([(CONTENT_TYPE, "application/json")], body).into_response()
+}
