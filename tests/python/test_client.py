@@ -16,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 import nautilus_kad as kad
-from nautilus_kad import Node, sync
+from nautilus_kad import Node, _batches, sync
 from nautilus_kad._endpoint import DataDirectory
 from nautilus_kad._errors import from_problem
 
@@ -162,6 +162,52 @@ async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     with pytest.raises(kad.KadError) as unconfirmed:
         await a.put("city/ü", "Rome", quorum=3)
     assert unconfirmed.value.may_spread
+
+
+async def test_many_pairs_are_split_by_their_number_and_their_size(a, b, monkeypatch):
+    monkeypatch.setattr(_batches, "MAX_PAIRS", 100)
+    pairs = {bytes([255, number]): os.urandom(65536) for number in range(30)}
+    pairs |= {f"many/{number}": b"%d" % number for number in range(300)}
+    written = await a.put_many(pairs, ttl="1h")
+    assert list(written) == list(pairs)
+    assert not any(result.republished for result in written.values())
+
+    found = await b.get_many([*pairs, "many/unknown"])
+    assert found.pop("many/unknown") is None
+    assert {key: record.value for key, record in found.items()} == pairs
+    assert found["many/7"] == await b.get("many/7")
+    assert await a.put_many([]) == await a.get_many([]) == {}
+
+
+async def test_failed_keys_of_a_batch_raise_with_the_results_of_the_other_keys(a, b):
+    with pytest.raises(kad.PartialBatch, match="3 of 4 keys failed") as raised:
+        await a.put_many({"": "x", "large": bytes(65537), "huge": bytes(3 << 20), "valid": "x"})
+    partial = pickle.loads(pickle.dumps(raised.value))
+    codes = {key: error.code for key, error in partial.errors.items()}
+    assert codes == {"": "invalid_request", "large": "too_large", "huge": "too_large"}
+    assert list(partial.results) == ["valid"]
+
+    with pytest.raises(kad.PartialBatch) as raised:
+        await b.get_many(["", "valid"])
+    assert raised.value.results["valid"].value == b"x"
+    with pytest.raises(kad.InvalidRequest, match="quorum"):
+        await b.get_many(["valid"], quorum=99)
+    with pytest.raises(kad.InvalidRequest, match="collection"):
+        await b.get_many("valid")
+
+
+async def test_a_failed_request_of_a_batch_fails_each_of_its_keys(a, monkeypatch):
+    monkeypatch.setattr(_batches, "MAX_KEYS", 257)
+    with pytest.raises(kad.PartialBatch, match="257 of 258 keys failed") as raised:
+        await a.get_many(f"absent/{number}" for number in range(258))
+    assert raised.value.results == {"absent/257": None}
+
+
+def test_a_blocking_node_writes_the_last_value_of_a_repeated_key(pair):
+    writer, reader = pair
+    written = writer.put_many([("again", "1"), (b"again", "2"), ("again", "3")])
+    assert written["again"] == written[b"again"]
+    assert reader.get_many(["again"])["again"].value == b"3"
 
 
 async def test_bans_are_listed_until_they_are_lifted(a):

@@ -64,6 +64,15 @@ class StartFailed(KadError):
     """The binary was not found, or has refused to start."""
 
 
+class PartialBatch(KadError):
+    """`put_many` or `get_many` has failed for some or all keys. Each key is either in `errors` or in `results`."""
+
+    errors: dict[str | bytes, KadError]
+    """The error of each key that has failed."""
+    results: dict[str | bytes, Any]
+    """What the call would have returned for the other keys."""
+
+
 class PartialTree(KadError):
     """A directory was stored or restored without some entries. `reference` is that of a stored directory."""
 

@@ -1,10 +1,20 @@
 """Key-value pairs."""
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
+from typing import Protocol, runtime_checkable
 
+from ._batches import Batches, encode, to_bytes
+from ._errors import invalid
 from ._http import Client, OnStatus, segment
 from ._types import Record, Ttl, Written, parse, read_record
+
+
+@runtime_checkable
+class PairMapping(Protocol):
+    """A mapping of keys to values. Unlike `Mapping[str | bytes, ...]`, this type accepts a `dict[str, str]`."""
+
+    def items(self) -> Iterable[tuple[str | bytes, str | bytes]]: ...
 
 
 class Pairs:
@@ -50,6 +60,49 @@ class Pairs:
         """Deletes the value of a key, whichever node has written it. `previous` is None if there was no value."""
         query = dict(quorum=quorum, wait_for_all=wait_for_all)
         return parse(Written, await self._client.json("DELETE", f"/v1/kv/{segment(key)}", query))
+
+    async def put_many(
+        self,
+        pairs: PairMapping | Iterable[tuple[str | bytes, str | bytes]],
+        *,
+        ttl: Ttl | None = None,
+        republish: bool = False,
+        quorum: int | None = None,
+        wait_for_all: bool = False,
+    ) -> dict[str | bytes, Written]:
+        """Stores any number of pairs with the options of `put`, and returns the result of each key.
+
+        The write is not atomic. If a key occurs several times, only its last value is written.
+
+        Raises:
+            PartialBatch: If a key has failed, once all keys were tried.
+            KadError: If all requests have failed as a whole, for example with a wrong token.
+        """
+        given = list(pairs.items() if isinstance(pairs, PairMapping) else pairs)
+        latest = {to_bytes(key): value for key, value in given}
+
+        query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
+        batches = Batches(self._client, "/v1/batch/kv/put", query, is_write=True)
+        await batches.send((key, [encode(key), encode(value)]) for key, value in latest.items())
+        return batches.results((key for key, _ in given), lambda outcome: parse(Written, outcome["written"]))
+
+    async def get_many(
+        self, keys: Iterable[str | bytes], *, quorum: int | None = None
+    ) -> dict[str | bytes, Record | None]:
+        """Reads any number of keys as `get` does, and returns the record of each key; None if it has no value.
+
+        Raises:
+            PartialBatch: If a key has failed, once all keys were tried.
+            KadError: If all requests have failed as a whole, for example with a wrong token.
+        """
+        if isinstance(keys, str | bytes):
+            raise invalid("get_many takes a collection of keys", "use get for one key")
+        given = list(keys)
+        distinct = dict.fromkeys(map(to_bytes, given))
+
+        batches = Batches(self._client, "/v1/batch/kv/get", {"quorum": quorum}, is_write=False)
+        await batches.send((key, encode(key)) for key in distinct)
+        return batches.results(given, lambda outcome: parse(Record, outcome["record"]) if "record" in outcome else None)
 
     async def watch(
         self, key: str | bytes, *, after: int = 0, on_status: OnStatus | None = None

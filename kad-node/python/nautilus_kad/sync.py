@@ -167,6 +167,8 @@ class Node(_Wrapper[AsyncNode]):
     put = _blocking(AsyncNode.put)
     get = _blocking(AsyncNode.get)
     delete = _blocking(AsyncNode.delete)
+    put_many = _blocking(AsyncNode.put_many)
+    get_many = _blocking(AsyncNode.get_many)
     put_record = _blocking(AsyncNode.put_record)
     get_record = _blocking(AsyncNode.get_record)
     delete_record = _blocking(AsyncNode.delete_record)
