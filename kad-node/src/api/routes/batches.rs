@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use super::key_value::{check_unconditional, not_found, pair_record, written_pair};
 use super::options::quorum;
 use crate::api::Api;
-use crate::api::extract::{Query, small_body};
+use crate::api::extract::Query;
 use crate::api::server::Connection;
 use crate::api::turns::Turn;
 use crate::api::types::{
@@ -37,8 +37,8 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<Response, Problem> {
     check_unconditional(&headers)?;
-    let turn = api.shared.queues.batches.turn(connection).await;
-    let pairs: Vec<(Decoded, Decoded)> = read_items(body, MAX_BATCH_PAIRS).await?;
+    let mut turn = api.shared.queues.batches.turn(connection).await;
+    let pairs: Vec<(Decoded, Decoded)> = read_items(body, &mut turn, MAX_BATCH_PAIRS).await?;
     let options = api.write_options(&query, api.node.rules().max_ttl).await?;
 
     let mut outcomes = Vec::with_capacity(pairs.len());
@@ -74,8 +74,8 @@ pub(super) async fn get(
     body: Body,
 ) -> Result<Response, Problem> {
     let quorum = quorum(query.quorum)?;
-    let turn = api.shared.queues.batches.turn(connection).await;
-    let keys: Vec<Decoded> = read_items(body, MAX_BATCH_KEYS).await?;
+    let mut turn = api.shared.queues.batches.turn(connection).await;
+    let keys: Vec<Decoded> = read_items(body, &mut turn, MAX_BATCH_KEYS).await?;
 
     let mut reads = Vec::with_capacity(keys.len());
     let get = api.node.get_many(keys, |read| reads.push(read));
@@ -91,14 +91,22 @@ pub(super) async fn get(
 }
 
 /// Reads a JSON array of at most `limit` items.
-async fn read_items<T: DeserializeOwned>(body: Body, limit: usize) -> Result<Vec<T>, Problem> {
-    let bytes = match small_body(body, MAX_BODY).await {
-        Err(problem) if problem.code == Code::TooLarge => {
+async fn read_items<T: DeserializeOwned>(
+    body: Body,
+    turn: &mut Turn,
+    limit: usize,
+) -> Result<Vec<T>, Problem> {
+    let mut pieces = body.into_data_stream();
+    let mut bytes = Vec::new();
+    while let Some(piece) = turn.wait(pieces.next()).await? {
+        let piece = piece.map_err(Problem::invalid)?;
+        if bytes.len() + piece.len() > MAX_BODY {
             let detail = format!("the batch is larger than {MAX_BODY} bytes");
             return Err(Problem::new(Code::TooLarge, detail).with_hint(SPLIT_REMEDY));
         }
-        result => result?,
-    };
+        turn.count(piece.len());
+        bytes.extend_from_slice(&piece);
+    }
 
     let items: Vec<T> = serde_json::from_slice(&bytes)
         .map_err(|error| Problem::invalid(format!("invalid batch: {error}")))?;
