@@ -45,6 +45,7 @@ use self::store::PendingStoreOp;
 use self::timers::{Timer, Timers};
 use self::voters::Join;
 use crate::limits::write_limits::{REWRITE_BURST, WriteLimits};
+use crate::lookup::RecentHolders;
 use crate::query::Query;
 use crate::query::requests::{Requests, TimeoutEstimator};
 use crate::quorum::membership::Membership;
@@ -106,6 +107,7 @@ pub struct Kademlia<A> {
     replication: Replication,
     storing_nodes: StoringNodes<A>,
     samples: Samples,
+    recent_holders: RecentHolders<A>,
     write_limits: WriteLimits,
     /// `None` until a peer has sent a value.
     forwarding: Option<Box<ForwardingCredit>>,
@@ -145,6 +147,7 @@ impl<A: Address> Kademlia<A> {
             replication: Replication::new(&config, &mut rng, now.monotonic),
             maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),
+            recent_holders: RecentHolders::new(),
             forwarding: None,
             write_limits: WriteLimits::new(REWRITE_BURST, config.tuning.rewrite_interval),
             clocks: Clocks::new(now.monotonic),
@@ -263,7 +266,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Whether a write has returned at its quorum, and still sends replicas. A driver should not
-    /// stop before its [`Event::Placed`].
+    /// stop meanwhile. A single write then ends in [`Event::Placed`].
     #[must_use]
     pub fn has_background_writes(&self) -> bool {
         self.queries.values().any(|query| query.is_reported)

@@ -29,12 +29,14 @@
 //! ```
 
 mod paths;
+mod recent;
 mod referrers;
 mod shortlist;
 
 use alloc::vec::Vec;
 
 use self::paths::PathCheck;
+pub(crate) use self::recent::RecentHolders;
 pub(crate) use self::referrers::Referrers;
 use self::shortlist::{Candidate, Hint, Shortlist, State};
 use crate::replication::summary::Prefix;
@@ -136,6 +138,9 @@ pub(crate) struct Lookup<A> {
     check: PathCheck<A>,
     /// Whether only one request may be in flight, until that request has ended or is late.
     is_asking_one: bool,
+    /// The number of closest candidates that are asked concurrently, although they may be more than
+    /// the results.
+    ahead: usize,
 }
 
 /// The progress of one path.
@@ -168,6 +173,7 @@ impl<A: Address> Lookup<A> {
             paths: alloc::vec![PathState::default()],
             check: PathCheck::new(),
             is_asking_one: false,
+            ahead: 0,
         };
         for seed in seeds {
             if config.max_paths > 1 {
@@ -204,6 +210,76 @@ impl<A: Address> Lookup<A> {
     pub(crate) fn ask_one_first(&mut self) {
         let closest = self.closest().next();
         self.is_asking_one = closest.is_some_and(|closest| closest <= self.config.result_radius);
+    }
+
+    /// Asks up to `count` candidates near the target concurrently. Unlike with
+    /// [`widen`](Self::widen), the results and their checks stay the same.
+    pub(crate) const fn ask_ahead(&mut self, count: usize) {
+        self.ahead = count;
+    }
+
+    /// Counts all nodes within this distance as likely results.
+    pub(crate) fn extend_result_radius(&mut self, radius: Distance) {
+        self.config.result_radius = self.config.result_radius.max(radius);
+    }
+
+    /// The number of requests to the closest candidates that are in flight, and not late.
+    pub(crate) fn pending_among_closest(&self) -> usize {
+        let closest = self.shortlist.live().take(self.config.results);
+        closest
+            .filter(|candidate| candidate.state == State::Waiting)
+            .count()
+    }
+
+    /// Whether each of the closest peers has answered or is late, and the results need no further
+    /// paths. Only slow or dead peers can then change the results.
+    pub(crate) fn is_settled(&self) -> bool {
+        let is_answered_or_late = |candidate: &Candidate<A>| {
+            matches!(
+                candidate.state,
+                State::Answered | State::Late | State::Abandoned
+            )
+        };
+        self.possible_results()
+            .take(self.config.results)
+            .all(is_answered_or_late)
+            && self.has_plausible_results()
+    }
+
+    /// The number of peers without an answer among the `count` closest. Beyond the results, only
+    /// peers near the target count.
+    pub(crate) fn unanswered(&self, count: usize) -> usize {
+        let count = self.near_target(count).max(self.config.results);
+        let closest = self.possible_results().take(count);
+        closest
+            .filter(|candidate| candidate.state != State::Answered)
+            .count()
+    }
+
+    /// Whether the results are at least as many as the closest peers without an answer. This node
+    /// is then not the cause of the missing responses.
+    pub(crate) fn has_mostly_answers(&self) -> bool {
+        self.unanswered(self.config.results) <= self.answered().count()
+    }
+
+    /// Whether the candidates are enough to fill the results. Only then can a Sybil cluster displace
+    /// other nodes.
+    pub(crate) fn may_hide_nodes(&self) -> bool {
+        self.shortlist.iter().len() >= self.config.results
+    }
+
+    /// The closest peers whose responses are late, and not abandoned.
+    pub(crate) fn late_peers(&self) -> impl Iterator<Item = Contact<A>> {
+        let closest = self.shortlist.live().take(self.config.results);
+        closest
+            .filter(|candidate| candidate.state == State::Late)
+            .filter_map(|candidate| self.shortlist.contact(candidate))
+    }
+
+    /// The candidates that have neither failed nor refused, including abandoned candidates.
+    fn possible_results(&self) -> impl Iterator<Item = &Candidate<A>> {
+        let candidates = self.shortlist.iter();
+        candidates.filter(|candidate| !matches!(candidate.state, State::Refused | State::Failed))
     }
 
     /// Whether the lookup sends no further request until its first has ended or is late.
@@ -286,7 +362,15 @@ impl<A: Address> Lookup<A> {
     /// node found is in the region, only the holders of the part up to that node are known. The
     /// last result need not be the farthest: ids next to a key take late turns of their subnet.
     pub(crate) fn known_part(&self, region: Prefix, results: usize) -> Prefix {
-        let distances = || self.answered().take(results).map(|result| result.distance);
+        let is_found =
+            |candidate: &&Candidate<A>| matches!(candidate.state, State::Answered | State::Late);
+        let distances = || {
+            self.shortlist
+                .live()
+                .filter(is_found)
+                .take(results)
+                .map(|result| result.distance)
+        };
         let farthest = distances().max().filter(|_| distances().count() == results);
         match farthest.map(|farthest| farthest.leading_zeros()) {
             Some(in_common) if in_common >= u32::from(region.len()) => {
@@ -331,7 +415,8 @@ impl<A: Address> Lookup<A> {
                 }
             }
         }
-        match self.choose(self.config.results, self.may_ask(), |_| true) {
+        let may_ask = self.may_ask().max(self.near_target(self.ahead));
+        match self.choose(self.config.results, may_ask, |_| true) {
             Step::Ask(contact) => self.ask(contact),
             Step::Done if are_paths_done => Step::Done,
             Step::Done | Step::Wait => Step::Wait,
@@ -507,13 +592,7 @@ impl<A: Address> Lookup<A> {
 
     /// Whether the response of one of the closest is overdue and may still come.
     pub(crate) fn is_response_overdue(&self) -> bool {
-        let alive =
-            |candidate: &&Candidate<A>| !matches!(candidate.state, State::Refused | State::Failed);
-        let mut closest = self
-            .shortlist
-            .iter()
-            .filter(alive)
-            .take(self.config.results);
+        let mut closest = self.possible_results().take(self.config.results);
         closest.any(|candidate| candidate.state == State::Abandoned)
     }
 
@@ -602,7 +681,8 @@ impl<A: Address> Lookup<A> {
         } else {
             self.config.parallelism_far
         };
-        path.pending < limit || (is_near && path.pending < self.config.parallelism_near)
+        path.pending < limit.max(self.ahead)
+            || (is_near && path.pending < self.config.parallelism_near)
     }
 
     /// How many of the closest may be asked: k, and replacements for peers that are likely dead, so

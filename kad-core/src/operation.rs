@@ -12,6 +12,8 @@
 //!   get:  find ──► compare with the newest version seen ──► result
 //! ```
 //!
+//! The put of a key-value pair skips the read, and a put verifies only if holders object.
+//!
 //! Both first wait until the node has joined. A put also waits for earlier puts of its slot.
 
 pub(crate) mod draft;
@@ -62,6 +64,10 @@ pub(crate) struct Context<'a> {
     pub(crate) versions: &'a mut VersionCache,
     /// The rates at which this node has signed versions.
     pub(crate) limits: &'a mut WriteLimits,
+    /// Whether so few contacts answer that a write is likely to miss its quorum.
+    pub(crate) lacks_peers: bool,
+    /// Whether the local store may lack records, as this node has not finished its first repair.
+    pub(crate) is_joining: bool,
     /// A version that its holders lack, for the state machine to store in the background.
     pub(crate) restore: Option<crate::Record>,
 }

@@ -296,6 +296,30 @@ impl<A: Address> Query<A> {
         matches!(&self.task, Task::FindValue(task) if task.is_large())
     }
 
+    /// Whether it is a read that relies on this peer for its records.
+    pub(crate) fn is_fetching_from(&self, peer: NodeId) -> bool {
+        matches!(&self.task, Task::FindValue(task) if task.is_fetching_from(peer))
+    }
+
+    /// Whether it waits for overdue responses in order to find exactly the k closest nodes.
+    pub(crate) const fn is_exact(&self) -> bool {
+        matches!(&self.task, Task::FindNode(task) if task.is_exact)
+    }
+
+    /// The lookup, if it has found the holders of a key that the application may use again. Large
+    /// values, such as the chunks of a file, are rarely used twice.
+    pub(crate) fn lookup_of_holders(&self) -> Option<&Lookup<A>> {
+        let is_small = match &self.task {
+            Task::FindValue(task) => !task.is_large(),
+            Task::Store(task) => !task.is_offered(),
+            _ => false,
+        };
+        let is_reliable = !self.stats.timed_out && !self.stats.met_sybil_cluster;
+        self.lookup
+            .as_ref()
+            .filter(|_| self.id.is_some() && is_small && is_reliable)
+    }
+
     /// Whether it can do without a late peer.
     pub(crate) fn can_replace_peer(&self, peer: NodeId) -> bool {
         self.task
@@ -308,10 +332,11 @@ impl<A: Address> Query<A> {
         request.kind.is_transfer() && self.transfer_times.is_slow(request.created, now)
     }
 
-    /// Whether enough peers hold its record, so that the application need not wait for the others.
-    pub(crate) fn has_quorum(&mut self) -> bool {
+    /// Whether it is a write whose result the remaining peers cannot change.
+    pub(crate) fn is_decided(&mut self) -> bool {
         match (&mut self.task, &self.lookup) {
-            (Task::Store(task), Some(lookup)) => task.has_quorum(lookup),
+            (Task::Store(task), Some(lookup)) => task.is_decided(lookup),
+            (Task::Publish(task), Some(lookup)) => task.is_decided(lookup),
             _ => false,
         }
     }

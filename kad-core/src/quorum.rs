@@ -59,6 +59,21 @@ pub enum Wait {
     All,
 }
 
+impl Wait {
+    /// Whether a write has its acknowledgements. The acknowledgements of a blind write take the
+    /// place of a read, so they have to be a read quorum too.
+    pub(crate) fn is_met(self, tally: &Tally, is_blind: bool) -> bool {
+        match self {
+            Self::Quorum => tally.has_write_quorum(None),
+            Self::Replicas(replicas) => {
+                let is_newest = !tally.may_be_dominated() && tally.check_read(None).is_ok();
+                tally.has_write_quorum(Some(replicas)) && (is_newest || !is_blind)
+            }
+            Self::All => false,
+        }
+    }
+}
+
 pub(crate) const fn majority(replication_factor: usize) -> usize {
     replication_factor / 2 + 1
 }

@@ -36,7 +36,7 @@ pub(crate) use self::forwarding::ForwardingCredit;
 pub use self::holders::sort_holders;
 pub(crate) use self::offer::{IncomingOffer, OfferedValue};
 pub(crate) use self::placement::PlacementPolicy;
-pub(crate) use self::publish::{Publish, Republish};
+pub(crate) use self::publish::{BulkWrite, Publish, Republish};
 pub(crate) use self::repair::Planner;
 pub use self::storing_nodes::{MAX_STORING_NODES, StoringNode};
 use crate::driver::input::UnreadValue;

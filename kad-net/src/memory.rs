@@ -482,9 +482,10 @@ impl MemoryTransport {
     /// Records a connection between the two nodes. Returns whether there was one.
     fn connect(&self, peer: &Host) -> bool {
         let is_new = self.host.add_connection(peer.number);
+        let is_accepted = peer.add_connection(self.host.number);
         if is_new {
             self.host.count(|stats| stats.dialled += 1);
-            if peer.add_connection(self.host.number) {
+            if is_accepted {
                 peer.count(|stats| stats.accepted += 1);
             }
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use kad_core::driver::{Approval, Check, Due, DueRecord, Leased, UnreadValue};
 use kad_core::protocol::{FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want};
-use kad_core::record::{MAX_RECORD, Slot, reissue};
+use kad_core::record::{MAX_RECORD, RawRecord, Slot, reissue};
 use kad_core::replication::summary::{
     Difference, Fingerprint, LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS,
     Prefix, Segment, find_record, listed_mark,
@@ -213,19 +213,11 @@ impl Verifier<'_> {
         if !self.rules.types.contains(query.kind) {
             return Ok(StoreReply::NOT_FOUND);
         }
-        let (records, next) = if query.kind.has_subkeys() {
+        let (found, next) = if query.kind.has_subkeys() {
             self.page(query)?
         } else {
-            (Vec::from_iter(self.record(query)?), None)
+            (Vec::from_iter(self.single(query)?), None)
         };
-        let to_found = |record: Record| match query.want {
-            Want::Record | Want::Replica => Found::Record(record),
-            Want::Digest => Found::Digest {
-                version: record.version(),
-                digest: record.digest(),
-            },
-        };
-        let found = records.into_iter().map(to_found).collect();
         let coverage = self.reader.coverage(query.key, query.kind, self.now);
         Ok(StoreReply::Found {
             found,
@@ -234,11 +226,19 @@ impl Verifier<'_> {
         })
     }
 
-    fn record(&mut self, query: &FindValue) -> Result<Option<Record>, StoreError> {
+    /// The only record under a key.
+    fn single(&mut self, query: &FindValue) -> Result<Option<Found>, StoreError> {
         let slot = Slot::new(query.key, query.kind);
         let Some(entry) = self.reader.entry(&slot)? else {
             return Ok(None);
         };
+
+        if query.want == Want::Digest && slot.kind != Kind::Immutable && !entry.is_leased() {
+            let stored = self.read_intact(slot, entry)?;
+            let stored = stored.filter(|stored| stored.raw.version() >= query.min_version);
+            return Ok(stored.and_then(|stored| self.answer(stored, query.want)));
+        }
+
         let record = self.load(slot, entry)?.and_then(|record| {
             // Holders keep a pair after its end, so only a lease is reissued then.
             if entry.is_leased() && slot.kind == Kind::KeyValue && !record.is_live(self.now) {
@@ -246,7 +246,17 @@ impl Verifier<'_> {
             }
             self.reissue_if_expired(record)
         });
-        Ok(record.filter(|record| record.version() >= query.min_version))
+        let record = record.filter(|record| record.version() >= query.min_version);
+        Ok(record.map(|record| in_form(record, query.want)))
+    }
+
+    /// A stored record in the wanted form. A digest needs no verification, as a reader relies only
+    /// on records that it has verified itself.
+    fn answer(&mut self, stored: StoredRecord, want: Want) -> Option<Found> {
+        if want == Want::Digest && stored.raw.expiry() > self.now {
+            return Some(digest_of(&stored.raw));
+        }
+        self.verify(stored).map(|record| in_form(record, want))
     }
 
     /// Reads and verifies the record of an entry. Returns a leased signed record also after its
@@ -265,18 +275,28 @@ impl Verifier<'_> {
         {
             return Ok(Some(record));
         }
+        let stored = self.read_intact(slot, entry)?;
+        Ok(stored.and_then(|stored| self.verify_even_expired(stored)))
+    }
+
+    /// Reads the record of an entry, unless its bytes differ from what was written.
+    fn read_intact(
+        &mut self,
+        slot: Slot,
+        entry: Entry,
+    ) -> Result<Option<StoredRecord>, StoreError> {
         match self.reader.get_with_entry(slot, entry) {
             Err(StoreError::Corrupt { .. }) => {
                 self.report(&[slot]);
                 Ok(None)
             }
-            stored => Ok(stored?.and_then(|stored| self.verify_even_expired(stored))),
+            stored => stored,
         }
     }
 
     /// A page of records within [`MAX_RECORD_BYTES`], and the subkey after which the next page
     /// starts.
-    fn page(&mut self, query: &FindValue) -> Result<(Vec<Record>, Option<Subkey>), StoreError> {
+    fn page(&mut self, query: &FindValue) -> Result<(Vec<Found>, Option<Subkey>), StoreError> {
         let (page, more) = read_page(self.reader, query, self.now)?;
         self.report(&page.damaged);
         let mut records = Vec::new();
@@ -288,7 +308,7 @@ impl Verifier<'_> {
                 break;
             }
             read.push(stored.slot);
-            records.extend(self.verify(stored));
+            records.extend(self.answer(stored, query.want));
         }
         let is_cut = bytes > MAX_RECORD_BYTES;
         // The next page begins after all records read, including damaged records.
@@ -458,6 +478,20 @@ impl Verifier<'_> {
         for slot in unreadable {
             (self.damaged)(slot, Damage::Unreadable);
         }
+    }
+}
+
+fn in_form(record: Record, want: Want) -> Found {
+    match want {
+        Want::Record | Want::Replica => Found::Record(record),
+        Want::Digest => digest_of(&record),
+    }
+}
+
+fn digest_of(record: &RawRecord) -> Found {
+    Found::Digest {
+        version: record.version(),
+        digest: record.digest(),
     }
 }
 

@@ -43,7 +43,7 @@ def test_a_pair_that_the_command_writes_is_read_watched_and_overwritten_through_
     with events(reader, path.replace("/kv/", "/watch/kv/")) as stream:
         assert next(stream)[1]["writer"] == writer.id
         written = other.request("PUT", f"{path}?ttl=2s", b"two").json()
-        assert (written["previous"], written["republished"]) == (version, False)
+        assert (written["previous"], written["republished"]) == (None, False) and written["version"] > version
         assert next(stream)[1]["value"] == "two"
         expiry = next(stream)[1]
         assert (expiry["expired"], expiry["version"]) == (True, written["version"])

@@ -24,6 +24,8 @@ mod quotas;
 mod record_types;
 mod refusals;
 mod remote_store;
+mod round_trips;
 mod signed;
 mod simulation;
 mod watches;
+mod write_order;

@@ -153,7 +153,7 @@ async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     assert (await b.get("city/ü", quorum=1)).confirmed
     changes = a.watch("city/ü".encode())
     assert await anext(changes) == pair
-    assert (await b.put("city/ü", b"\xff", ttl=2)).previous == version
+    assert (await b.put("city/ü", b"\xff", ttl=2)).version > version
     assert (await anext(changes)).value == b"\xff"
     assert (await anext(changes)).expired
     assert (await b.delete("city/ü")).previous is None

@@ -211,7 +211,8 @@ pub enum Command<A> {
     },
     /// Runs many [puts](Self::Put), whose records share lookups and requests as in
     /// [`StoreMany`](Self::StoreMany). Ends in [`Event::WrittenMany`](crate::Event::WrittenMany)
-    /// when all holders have answered.
+    /// when each put has its result. Late holders get their records in the background, without an
+    /// event.
     PutMany {
         /// What to write. Only the first [`MAX_BULK`] drafts are used.
         drafts: Vec<Draft>,
@@ -352,6 +353,9 @@ pub enum Read {
     /// The read ends when a quorum of the holders has sent all its pages. The newest version of
     /// each subkey wins, and is sent to holders of older versions.
     Quorum,
+    /// Like `Quorum`, but the read goes on until it has found at least this version, or each of the
+    /// k closest nodes has answered or is late.
+    AtLeast(u64),
     /// Like `Quorum`, but all of the k closest nodes are asked.
     All,
     /// When this many providers are known and a quorum has answered, or no node is left to ask.

@@ -149,7 +149,7 @@ impl Refused {
     /// Counts a verdict, if it is a refusal.
     pub(crate) const fn count(&mut self, verdict: Verdict) {
         let reason = match verdict {
-            Verdict::Stored | Verdict::Unchanged | Verdict::Wanted => return,
+            Verdict::Stored | Verdict::Unchecked | Verdict::Unchanged | Verdict::Wanted => return,
             Verdict::Refused(error) => match error {
                 RecordError::Malformed
                 | RecordError::UnknownVersion
@@ -165,7 +165,7 @@ impl Refused {
                 RecordError::Postponed => &mut self.postponed,
             },
             Verdict::Stale { .. } => &mut self.stale,
-            Verdict::Conflict { .. } => &mut self.conflict,
+            Verdict::Conflict { .. } | Verdict::Outlived { .. } => &mut self.conflict,
             Verdict::Full | Verdict::KeyFull => &mut self.full,
             Verdict::Failed => &mut self.failed,
             Verdict::NotNear => &mut self.not_near,

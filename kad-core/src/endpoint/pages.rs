@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use super::Config;
 use super::fit::subkey_of;
-use crate::protocol::message::{FindValue, Found, MAX_RECORDS, Request, Response};
+use crate::protocol::message::{FindValue, Found, MAX_RECORDS, Request, Response, Want};
 use crate::record::MARK_BYTES;
 use crate::replication::summary::LISTED;
 use crate::wire::HEADER_BYTES;
@@ -40,7 +40,14 @@ pub(super) struct Pages<A> {
 }
 
 impl<A> Pages<A> {
-    pub(super) fn new(request: Request, config: &Config, now: UnixTime) -> Self {
+    pub(super) fn new(mut request: Request, config: &Config, now: UnixTime) -> Self {
+        // A digest has no subkey, so a list of digests could not be cut into pages.
+        if let Request::FindValue(query) = &mut request
+            && query.kind.has_subkeys()
+        {
+            query.want = Want::Record;
+        }
+
         let (read, window) = match request {
             Request::FindValue(query) => (Some(query), WINDOW),
             // A receiver limits the offers for which it fetches values concurrently.

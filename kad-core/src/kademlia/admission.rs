@@ -26,6 +26,7 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::{Deferred, PendingStore, Purpose};
+use super::voters::Records;
 use crate::limits::quotas::is_within_quota;
 use crate::limits::source::Source;
 use crate::protocol::message::{
@@ -110,6 +111,8 @@ impl<A: Address> Kademlia<A> {
         let mut pending = PendingStore {
             verdicts: vec![Verdict::Failed; entries.len()],
             admitted: Vec::new(),
+            is_unchecked: self.join.records == Records::Fetching
+                && entries.iter().any(|entry| entry.expected.is_some()),
             target: entries.iter().find_map(StoreEntry::key),
         };
         let mut writes = Vec::with_capacity(entries.len());
@@ -221,7 +224,14 @@ impl<A: Address> Kademlia<A> {
         reply: &StoreReply,
     ) -> Response<A> {
         for ((index, slot), verdict) in pending.admitted.into_iter().zip(reply.verdicts()) {
-            pending.verdicts[index] = verdict;
+            let is_unchecked =
+                pending.is_unchecked && slot.kind == Kind::KeyValue && verdict.is_acknowledgement();
+            pending.verdicts[index] = if is_unchecked {
+                Verdict::Unchecked
+            } else {
+                verdict
+            };
+
             // Immutable values have one version, and any number of peers may extend their TTL.
             if verdict == Verdict::Stored && slot.kind != Kind::Immutable {
                 self.write_limits
@@ -265,6 +275,7 @@ impl<A: Address> Kademlia<A> {
     fn extend_offered(&mut self, from: Contact<A>, reply_to: ReplyId, entries: &[Offered]) {
         let size = self.density().lower_bound();
         let mut pending = PendingStore {
+            is_unchecked: false,
             verdicts: vec![Verdict::Failed; entries.len()],
             admitted: Vec::new(),
             target: entries.first().map(|offered| offered.key),

@@ -9,12 +9,17 @@ use super::Kademlia;
 use crate::driver::input::MAX_BULK;
 use crate::operation::{Action, Draft, PutError, PutOptions, Reply, Write, Writer};
 use crate::query::outcome::{Finished, QueryStats, StoredMany, Written, WrittenMany};
+use crate::replication::BulkWrite;
 use crate::replication::replicas::Payload;
 use crate::{Address, Event, Instant, QueryId};
 
 /// The most concurrent queries of single puts in a batch: reads, retries, and records that need a
 /// lookup of their own.
 const MAX_SINGLE_QUERIES: usize = 16;
+
+/// The fewest records that share a query. The lookup of a region takes as many requests as two
+/// single writes, and more round trips.
+const MIN_SHARED: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct Batch<A> {
@@ -45,9 +50,9 @@ impl<A> Batch<A> {
             return self.queued.push_back((put, query));
         };
 
-        // The shared query has no condition, and leases all its records or none.
+        // The shared query has no compare-and-swap, and treats all its records alike.
         let is_first = self.preparing.remove(&put);
-        let is_like = |(_, other): &(QueryId, Write)| other.republish == write.republish;
+        let is_like = |(_, other): &(QueryId, Write)| bulk_options(other) == bulk_options(&write);
         if is_first && write.expected.is_none() && self.shared.first().is_none_or(is_like) {
             self.shared.push((put, write));
         } else {
@@ -71,6 +76,11 @@ impl<A> Batch<A> {
             return Some(BatchStep::Finish);
         }
 
+        if self.preparing.is_empty() && self.shared.len() < MIN_SHARED {
+            let writes = self.shared.drain(..);
+            self.queued
+                .extend(writes.map(|(put, write)| (put, Action::Send(write))));
+        }
         if !self.is_sent
             && self.preparing.is_empty()
             && let Some((_, first)) = self.shared.first()
@@ -80,7 +90,7 @@ impl<A> Batch<A> {
             let records = self.shared.iter().map(|(_, write)| write.record.clone());
             return Some(BatchStep::SendShared {
                 payloads: records.map(Payload::Record).collect(),
-                republish: first.republish,
+                write: bulk_options(first),
             });
         }
 
@@ -94,10 +104,18 @@ impl<A> Batch<A> {
     }
 }
 
+const fn bulk_options(write: &Write) -> BulkWrite {
+    BulkWrite {
+        republish: write.republish,
+        wait: write.wait,
+        is_blind: write.is_blind,
+    }
+}
+
 enum BatchStep {
     SendShared {
         payloads: Vec<Payload>,
-        republish: bool,
+        write: BulkWrite,
     },
     Single(QueryId, Action),
     Finish,
@@ -131,13 +149,7 @@ impl<A: Address> Kademlia<A> {
         self.operations.batches.insert(id, batch);
 
         for (put, draft) in puts.into_iter().zip(drafts) {
-            self.start_put(
-                put,
-                draft,
-                options.wait_for_all(true),
-                writer.clone(),
-                Some(id),
-            );
+            self.start_put(put, draft, options, writer.clone(), Some(id));
 
             // The earlier put may be in this batch, so the shared query must not wait for this put.
             if self.operations.is_behind_another(put)
@@ -165,11 +177,8 @@ impl<A: Address> Kademlia<A> {
         };
 
         match step {
-            BatchStep::SendShared {
-                payloads,
-                republish,
-            } => {
-                self.start_bulk_write(id, payloads.into_iter(), republish);
+            BatchStep::SendShared { payloads, write } => {
+                self.start_bulk_write(id, payloads.into_iter(), write);
             }
             BatchStep::Single(put, query) => self.perform(put, query),
             BatchStep::Finish => self.end_batch(id),

@@ -11,6 +11,7 @@
 //! limited. If an address has several hosts, for example of both families, each counts. Addresses
 //! outside of global scope have no subnets and no limits.
 
+use alloc::vec::Vec;
 use core::num::NonZeroU64;
 
 use super::Kademlia;
@@ -57,7 +58,7 @@ impl<A: Address> Kademlia<A> {
         let for_referrer = |referrer| {
             let hosts = hosts.iter().flatten();
             hosts
-                .map(|subnets| self.may_dial_host(subnets, referrer))
+                .map(|subnets| self.may_dial_host(contact, subnets, referrer))
                 .max()
         };
         referrers
@@ -69,7 +70,12 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Whether one host may be dialled for one referrer; the referrer `None` is this node itself.
-    fn may_dial_host(&self, subnets: &Subnets, referrer: Option<NonZeroU64>) -> Dial {
+    fn may_dial_host(
+        &self,
+        contact: &Contact<A>,
+        subnets: &Subnets,
+        referrer: Option<NonZeroU64>,
+    ) -> Dial {
         let is_at = |address: &A, subnet: Prefix| {
             let mut others = address.all_subnets().into_iter().flatten();
             others.any(|other| subnet(&other) == subnet(subnets))
@@ -86,18 +92,28 @@ impl<A: Address> Kademlia<A> {
             })
             .count()
         };
-        let dials = |subnet, of_any_referrer: bool| {
-            let dials = self.requests.values().filter(|request| {
-                (of_any_referrer || is_referred(request.referrers))
+        // Concurrent requests to one contact share its dial.
+        let is_at_limit = |subnet, of_any_referrer: bool, limit| {
+            let mut dialled = Vec::new();
+            for request in self.requests.values() {
+                if request.contact == *contact {
+                    return false;
+                }
+                if (of_any_referrer || is_referred(request.referrers))
                     && is_at(&request.contact.address, subnet)
                     && !self.is_in_table(&request.contact)
-            });
-            dials.count()
+                    && !dialled.contains(&&request.contact)
+                {
+                    dialled.push(&request.contact);
+                }
+            }
+            dialled.len() >= limit
         };
+
         if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(SUBNET) >= MAX_FAILURES_PER_SUBNET {
             Dial::Never
-        } else if dials(HOST, false) >= MAX_DIALS_PER_HOST
-            || dials(SUBNET, true) >= MAX_DIALS_PER_SUBNET
+        } else if is_at_limit(HOST, false, MAX_DIALS_PER_HOST)
+            || is_at_limit(SUBNET, true, MAX_DIALS_PER_SUBNET)
         {
             Dial::Later
         } else {

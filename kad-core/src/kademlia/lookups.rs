@@ -8,7 +8,8 @@ use crate::replication::holders;
 use crate::replication::summary::Prefix;
 use crate::routing::density::Samples;
 use crate::routing::maintenance::first_sparse_bucket;
-use crate::{Address, Contact, Key, NetworkKind};
+use crate::slab::Handle;
+use crate::{Address, Contact, Distance, Key, NetworkKind};
 
 /// Contacts of the table that a lookup starts with for each result, and for each of k if there are
 /// fewer. If many nodes have just died, peers still name the same dead contacts, and the lookup
@@ -134,6 +135,56 @@ impl<A: Address> Kademlia<A> {
             });
         let seeds = seeds.into_iter().chain(known);
         Lookup::new(local, target, config, seeds)
+    }
+
+    /// Lets the lookup of a read or a write start at the nodes that are known to be holders.
+    pub(super) fn start_at_known_holders(&self, lookup: &mut Lookup<A>) {
+        if self.is_each_node_a_holder() {
+            return lookup.extend_result_radius(Distance::from_limbs([u64::MAX; 4]));
+        }
+
+        let key = lookup.target();
+        let holders = self.recent_holders.get(key, self.now.monotonic);
+        let Some(radius) = holders.iter().map(|holder| holder.id.distance(key)).max() else {
+            return;
+        };
+        lookup.extend_result_radius(radius);
+
+        let median_rtt = self.timeouts.median_rtt(&self.config.tuning.timeouts);
+        let seeds = holders.iter().filter_map(|holder| {
+            let entry = self.table.get(holder.id);
+            let has_failed = entry.as_ref().is_some_and(|entry| entry.failures > 0)
+                || self.liveness.is_down(holder, self.now.monotonic);
+            // These peers come first, as their connections need no handshake.
+            let rtt = entry.and_then(|entry| entry.rtt).unwrap_or(median_rtt) / 4;
+            (!has_failed).then(|| Seed {
+                contact: holder.clone(),
+                rtt: Some(rtt),
+            })
+        });
+        lookup.add_seeds(seeds);
+    }
+
+    /// Whether the network seems to have at most k nodes. A routing table can also be small because
+    /// it takes few contacts of one subnet, so the estimate of the size has to agree.
+    fn is_each_node_a_holder(&self) -> bool {
+        let k = self.config.k;
+        self.table.len() < k
+            && self
+                .density()
+                .estimate()
+                .is_none_or(|size| size.nodes <= holders::reach(k) as u64)
+    }
+
+    /// Remembers the holders that a read or a write of the application has found.
+    pub(super) fn remember_holders(&mut self, handle: Handle) {
+        if let Some(query) = self.queries.get(handle)
+            && let Some(lookup) = query.lookup_of_holders()
+            && !self.is_each_node_a_holder()
+        {
+            self.recent_holders
+                .insert(lookup, self.config.k, self.now.monotonic);
+        }
     }
 
     /// Takes a finished lookup of a random key as a sample of the network size, if it qualifies.

@@ -12,6 +12,7 @@ use super::Kademlia;
 use super::batches::Batch;
 use super::store::Purpose;
 use super::timers::Timer;
+use super::voters::Records;
 use crate::driver::config::QUERY_TIMEOUT;
 use crate::limits::write_limits::{WRITER_BURST, WriteLimits};
 use crate::operation::{
@@ -259,6 +260,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn advance_operation(&mut self, id: QueryId, reply: Reply<A>) {
+        let lacks_peers = self.lacks_peers();
         let Some(operation) = self.operations.running.get_mut(&id) else {
             return;
         };
@@ -268,6 +270,8 @@ impl<A: Address> Kademlia<A> {
             config: &self.config,
             versions: &mut self.operations.versions,
             limits: &mut self.operations.limits,
+            lacks_peers,
+            is_joining: self.join.records == Records::Fetching,
             restore: None,
         };
 

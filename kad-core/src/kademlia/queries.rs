@@ -26,7 +26,9 @@ use crate::query::{
     StoreTask, Task,
 };
 use crate::replication::replicas::Payload;
-use crate::replication::{AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
+use crate::replication::{
+    AntiEntropy, BulkWrite, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish,
+};
 use crate::routing::density::SybilDefence;
 use crate::routing::maintenance::first_sparse_bucket;
 use crate::slab::Handle;
@@ -42,6 +44,10 @@ const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// the number of replicas, and differ from key to key, so all holders of a series of chunks but the
 /// slowest share the work.
 const LARGE_READ_CHOICES: usize = 2;
+
+/// The most bulk writes that go on in the background, each with its records in memory. Further bulk
+/// writes wait for their slowest holders, which is backpressure for the application.
+const MAX_BACKGROUND_BULK_WRITES: usize = 128;
 
 impl<A: Address> Kademlia<A> {
     /// The number of commands whose events the application waits for.
@@ -132,12 +138,14 @@ impl<A: Address> Kademlia<A> {
                         expected,
                         republish,
                         wait,
+                        is_blind: false,
+                        verifies_conflicts: false,
                     },
                 );
             }
             Command::StoreMany { records, republish } => {
                 let payloads = records.into_iter().map(Payload::Record);
-                return self.start_bulk_write(id, payloads, republish);
+                return self.start_bulk_write(id, payloads, BulkWrite::to_all(republish));
             }
             Command::ExtendTtl {
                 keys,
@@ -149,7 +157,11 @@ impl<A: Address> Kademlia<A> {
                     replicas,
                     expiry,
                 };
-                return self.start_bulk_write(id, keys.into_iter().map(extension), false);
+                return self.start_bulk_write(
+                    id,
+                    keys.into_iter().map(extension),
+                    BulkWrite::to_all(false),
+                );
             }
             Command::Bootstrap { mut contacts } => {
                 contacts.truncate(MAX_SEEDS);
@@ -191,13 +203,14 @@ impl<A: Address> Kademlia<A> {
 
     pub(super) fn start_write(&mut self, id: QueryId, write: Write) {
         let key = write.record.key();
-        let lookup = self.write_lookup(key, self.config.replicas(write.record.replicas()));
+        let replicas = self.config.replicas(write.record.replicas());
+        let mut lookup = self.write_lookup(key, replicas);
+        if replicas == self.config.k {
+            self.start_at_known_holders(&mut lookup);
+        }
+
         let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
-        let reason = StoreReason::Publish {
-            republish: write.republish,
-        };
-        let task = StoreTask::new(write.record, write.expected, reason, &policy)
-            .for_application(write.wait, self.voters(key));
+        let task = StoreTask::for_application(write, self.voters(key), &policy);
         self.start(Some(id), Task::Store(task), Some(lookup));
     }
 
@@ -205,14 +218,14 @@ impl<A: Address> Kademlia<A> {
         &mut self,
         id: QueryId,
         payloads: impl Iterator<Item = Payload>,
-        republish: bool,
+        write: BulkWrite,
     ) {
         let mut payloads = payloads.take(MAX_BULK).peekable();
         let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
         let first = payloads.peek().map_or_else(Key::default, Payload::key);
         let (region, lookup) = self.bulk_lookup(first);
 
-        let mut task = Publish::for_application(region, payloads, republish, policy);
+        let mut task = Publish::for_application(region, payloads, write, policy);
         task.voters = self.voters(lookup.target());
         self.start(Some(id), Task::Publish(task), Some(lookup));
     }
@@ -239,12 +252,17 @@ impl<A: Address> Kademlia<A> {
             }
             // Fetching a value from several holders concurrently wastes bandwidth, but one more
             // request finds a fast holder.
-            _ => config.parallelism_near = self.config.alpha + 1,
+            Read::First => config.parallelism_near = self.config.alpha + 1,
+            // These reads limit their requests by their quorum.
+            Read::Quorum | Read::AtLeast(_) | Read::All | Read::Providers(_) => {}
         }
 
         let task = self.read_task(request, read, Some(id), quorum);
         let mut lookup = self.lookup_with(key, config, Vec::new());
-        if read == Read::First {
+        if read != Read::Large {
+            self.start_at_known_holders(&mut lookup);
+        }
+        if read == Read::First || read == Read::Quorum && quorum == Some(1) {
             lookup.ask_one_first();
         }
         self.start(Some(id), task, Some(lookup));
@@ -464,20 +482,32 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Notifies the application once a quorum of peers holds its record. The query continues in the
+    /// Notifies the application once the result of its write is decided. The query continues in the
     /// background, unless too many queries are running.
     fn report_quorum(&mut self, handle: Handle) {
-        if let Some(query) = self.queries.get_mut(handle)
+        if self.may_continue_in_background(handle)
+            && let Some(query) = self.queries.get_mut(handle)
             && !query.is_reported
-            && query.has_quorum()
+            && query.is_decided()
             && let Some(event) = query.event(self.table.len(), false, self.now.monotonic)
         {
             query.is_reported = true;
+            self.remember_holders(handle);
             self.report(event);
             if self.queries.len() > self.config.max_queries.saturating_mul(2) {
                 self.finish(handle);
             }
         }
+    }
+
+    fn may_continue_in_background(&self, handle: Handle) -> bool {
+        let is_bulk = |query: &Query<A>| matches!(query.task, Task::Publish(_));
+        let background = self
+            .queries
+            .values()
+            .filter(|query| is_bulk(query) && query.is_reported);
+        !self.queries.get(handle).is_some_and(is_bulk)
+            || background.count() < MAX_BACKGROUND_BULK_WRITES
     }
 
     pub(super) fn cancel_query(&mut self, id: QueryId) {
@@ -491,6 +521,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Ends a query and reports its result.
     pub(super) fn finish(&mut self, handle: Handle) {
+        self.remember_holders(handle);
         let Some(query) = self.remove_query(handle) else {
             return;
         };

@@ -61,6 +61,8 @@ pub(super) struct PendingStore {
     pub(super) verdicts: Vec<Verdict>,
     /// The entries that the store decides about, with their indexes.
     pub(super) admitted: Vec<(usize, Slot)>,
+    /// Whether it has expected versions, and this node had not finished its first repair.
+    pub(super) is_unchecked: bool,
     /// The key of the first record that has one.
     pub(super) target: Option<Key>,
 }

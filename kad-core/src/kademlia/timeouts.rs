@@ -13,6 +13,7 @@
 
 use super::Kademlia;
 use super::timers::Timer;
+use crate::lookup::Lookup;
 use crate::query::requests::{Direction, PendingRequest, RequestEnd, RequestKind, RequestState};
 use crate::routing::peers::Liveness;
 use crate::slab::Handle;
@@ -188,9 +189,16 @@ impl<A: Address> Kademlia<A> {
         let now = self.now.monotonic;
         let waited = now.since(request.sent);
         let idle = now.since(request.last_progress);
-        request.is_large_read
-            && (2 * idle < waited || idle < self.download_stall())
-            && !self.timeouts.is_large_read_slow(waited)
+
+        if request.is_large_read {
+            return (2 * idle < waited || idle < self.download_stall())
+                && !self.timeouts.is_large_read_slow(waited);
+        }
+
+        let query = request.query.and_then(|query| self.queries.get(query));
+        query.is_some_and(|query| query.is_fetching_from(request.contact.id))
+            && 2 * idle < waited
+            && waited < request.deadlines.abandon
     }
 
     /// Whether most peers of the request's query are late, so that the connection or the processor
@@ -284,10 +292,23 @@ impl<A: Address> Kademlia<A> {
         }
         self.on_voter_failed(query_handle, &contact, RequestEnd::Late);
         self.stats.failures += 1;
+
+        // On a slow path, the peer has already had as much time as a PING allows for a busy peer.
+        let waited = self.now.monotonic.since(self.requests[handle].sent);
+        let longest_pause = self
+            .timeouts
+            .longest_pause(&self.config.tuning.timeouts, self.now.monotonic);
         if let Some(query) = self.queries.get_mut(query_handle) {
             query.requests.retain(|&other| other != handle);
             query.stats.failures += 1;
             query.on_abandoned(id);
+            let is_minority = query
+                .lookup
+                .as_ref()
+                .is_some_and(Lookup::has_mostly_answers);
+            if query.is_exact() && waited >= longest_pause && is_minority {
+                query.on_failure(id);
+            }
             self.advance(query_handle);
         }
     }

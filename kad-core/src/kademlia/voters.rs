@@ -7,7 +7,7 @@ use crate::driver::input::MAX_SEEDS;
 use crate::protocol::message::Coverage;
 use crate::query::requests::RequestEnd;
 use crate::query::{Query, Task};
-use crate::quorum::{Reason, Vote, Voters};
+use crate::quorum::{Reason, Vote, Voters, majority};
 use crate::replication::holders;
 use crate::slab::Handle;
 use crate::{Address, Contact, Key, Kind, NetworkKind, NodeId};
@@ -179,6 +179,15 @@ impl<A: Address> Kademlia<A> {
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.table.is_empty() && self.absence().is_some()
+    }
+
+    /// Whether this node has no contact, or too few live contacts for a majority.
+    pub(super) fn lacks_peers(&self) -> bool {
+        let k = self.config.k;
+        let local = usize::from(self.holder_id().is_some());
+        let alive = self.table.contacts().filter(|entry| entry.failures == 0);
+        let nodes = self.count_for_quorums().max(self.table.len() + local);
+        self.table.is_empty() || alive.take(k).count() + local < majority(nodes.min(k))
     }
 
     /// Passes the size of a cluster to a query, as the query may have met further machines.

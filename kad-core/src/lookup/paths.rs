@@ -55,24 +55,49 @@ impl<A: Address> Lookup<A> {
             return false;
         }
         self.check.end = end;
-        let count = self.sparsity().min(remaining);
+        let dead = self
+            .shortlist
+            .count(&[State::Abandoned, State::Refused, State::Failed]);
+        let count = self.sparsity(self.config.results, dead).min(remaining);
         count > 0 && self.start_paths(count, remaining)
+    }
+
+    /// Whether the lookup would open no further path if its late peers failed now.
+    pub(super) fn has_plausible_results(&self) -> bool {
+        let dead =
+            self.shortlist
+                .count(&[State::Late, State::Abandoned, State::Refused, State::Failed]);
+        let is_dense = self.sparsity(self.answered().count(), dead) == 0;
+        self.paths.len() == 1 && (is_dense || self.unused_seeds().next().is_none())
+    }
+
+    /// How many of the first `count` candidates may really be among the `count` closest nodes: they
+    /// are within twice the expected distance. Farther seeds stay unused for further paths.
+    pub(super) fn near_target(&self, count: usize) -> usize {
+        let expected = upper_bits(self.config.plausible_radius) * count as u128;
+        let results = self.config.results as u128;
+        let is_near = |distance| expected == 0 || upper_bits(distance) * results <= 2 * expected;
+
+        let first = self.possible_results().take(count).zip(1..);
+        let last = first
+            .filter(|(candidate, _)| is_near(candidate.distance))
+            .last();
+        last.map_or(0, |(_, rank)| rank)
     }
 
     /// How many times as far as expected the results reach; 0 if chance explains the distance.
     ///
     /// Dead nodes leave gaps, so they count as if they had answered, up to half of k. More would
     /// let malicious nodes fill the gaps with made-up ids.
-    fn sparsity(&self) -> usize {
-        let dead = self
-            .shortlist
-            .count(&[State::Abandoned, State::Refused, State::Failed]);
-        let results = self.config.results.max(1);
-        let counted = results + dead.min(results / 2);
-        // 128 bits hold the first 64 of a distance times any count.
-        let first = |distance: Distance| u128::from(distance.to_limbs()[0]);
-        let expected = first(self.config.plausible_radius) * counted as u128;
-        let end = self.check.end.map_or(0, first) * results as u128;
+    fn sparsity(&self, answered: usize, dead: usize) -> usize {
+        let counted = answered + dead.min(answered / 2);
+        let expected = upper_bits(self.config.plausible_radius) * counted as u128;
+        let last = self
+            .answered()
+            .last()
+            .map_or(0, |last| upper_bits(last.distance));
+        let end = last * self.config.results as u128;
+
         // Among honest nodes one lookup in 400 reaches this far: fewer than 20 nodes where 35 are
         // expected.
         if expected == 0 || 4 * end <= 7 * expected {
@@ -86,11 +111,7 @@ impl<A: Address> Lookup<A> {
     fn start_paths(&mut self, count: usize, remaining: usize) -> bool {
         // Contacts that malicious nodes returned must not fill the shortlist.
         self.shortlist.trim(2 * self.config.results);
-        let is_new = |seed: &&Seed<A>| {
-            let candidate = self.shortlist.get(seed.contact.id);
-            candidate.is_none_or(|candidate| candidate.state == State::New)
-        };
-        let seeds: Vec<_> = self.check.seeds.iter().filter(is_new).cloned().collect();
+        let seeds: Vec<_> = self.unused_seeds().cloned().collect();
         for first in 0..count.min(seeds.len()) {
             let path = self.paths.len() as u8;
             self.paths.push(PathState::default());
@@ -104,4 +125,16 @@ impl<A: Address> Lookup<A> {
         self.shortlist.settle();
         !seeds.is_empty()
     }
+
+    fn unused_seeds(&self) -> impl Iterator<Item = &Seed<A>> {
+        self.check.seeds.iter().filter(|seed| {
+            let candidate = self.shortlist.get(seed.contact.id);
+            candidate.is_none_or(|candidate| candidate.state == State::New)
+        })
+    }
+}
+
+/// The first 64 bits of a distance, in a type that holds their product with any count.
+fn upper_bits(distance: Distance) -> u128 {
+    distance.to_limbs()[0].into()
 }

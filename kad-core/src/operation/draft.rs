@@ -99,10 +99,12 @@ impl Draft {
     }
 
     /// Makes the record that follows `previous`. It gets `version`, unless the draft has its own.
+    /// A key-value pair expires no earlier than `outlives`.
     pub(super) fn sign(
         &self,
         previous: Option<&Record>,
         version: u64,
+        outlives: UnixTime,
         ttl: Duration,
         rules: &Rules,
         now: UnixTime,
@@ -112,11 +114,12 @@ impl Draft {
             Self::Pair { writer, key, .. } => {
                 let mut pair = next_key_value(previous, key, self.value(), ttl, rules, now);
                 pair.version = version;
+                pair.expiry = pair.expiry.max(outlives);
 
                 // A hostile writer may have used the greatest version that the holders accept, and
                 // their clocks may be ahead of this clock.
-                let holders_clock = (UnixTime::from_micros(version) - MAX_CLOCK_SKEW)
-                    .clamp(now, now + MAX_CLOCK_SKEW);
+                let latest = UnixTime::from_micros(version).max(pair.expiry - rules.max_ttl);
+                let holders_clock = (latest - MAX_CLOCK_SKEW).clamp(now, now + MAX_CLOCK_SKEW);
                 Record::key_value(writer, &pair, rules, holders_clock)
             }
             Self::Signed {
@@ -167,7 +170,8 @@ pub struct PutOptions {
     pub republish: bool,
     /// The number of acknowledgements after which the put returns, and without which it fails.
     /// Default: the [quorum rule](crate::quorum). With this option, a put also proceeds after a
-    /// read that is not confirmed.
+    /// read that is not confirmed. The put of a key-value pair still waits for a read quorum of
+    /// acknowledgements while it can get them, as only these show that its version is the newest.
     pub quorum: Option<usize>,
     /// Whether the put returns only when all holders have answered or failed. It needs no more
     /// acknowledgements for that. Default false.

@@ -3,10 +3,15 @@
 //! | draft | reads first | if holders have a newer version |
 //! |---|---|---|
 //! | immutable value | no | cannot happen |
-//! | key-value pair | yes | succeeds as the earlier of two concurrent writes, or outbids it |
+//! | key-value pair | for a deletion | outbids it, or succeeds as the earlier of two concurrent writes |
 //! | signed record | yes | conflict |
 //! | provider | no | outbids it |
 //! | finished record | for a compare-and-swap | conflict |
+//!
+//! The first version of a pair is *blind*: its number is the clock, and its holders check that it
+//! follows the version that they have. If they object, the put reads that version and outbids it.
+//! Only after such a read can the put know that a greater version is of a concurrent write, and not
+//! of an earlier writer whose clock is ahead.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -21,7 +26,7 @@ use crate::driver::input::Approval;
 use crate::driver::output::Check;
 use crate::limits::source::Source;
 use crate::query::outcome::{Found, Stored, Written};
-use crate::quorum::{Reason, Wait};
+use crate::quorum::{Reason, Wait, majority};
 use crate::record::{
     MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, Slot, is_republishable, next_version_number, precedence,
 };
@@ -31,7 +36,7 @@ use crate::{
 };
 
 /// The most versions that one put sends.
-const MAX_ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 4;
 
 /// The shortest TTL, as records have their dates in whole seconds.
 const MIN_TTL: Duration = Duration::from_secs(1);
@@ -39,13 +44,18 @@ const MIN_TTL: Duration = Duration::from_secs(1);
 /// The pause after another writer has used up the versions or the write rate of one second.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The fields of [`Command::Store`](crate::Command::Store).
+/// One version on its way to the holders.
 #[derive(Debug)]
 pub(crate) struct Write {
     pub(crate) record: Record,
     pub(crate) expected: Option<u64>,
     pub(crate) republish: bool,
     pub(crate) wait: Wait,
+    /// Whether the record is a key-value pair whose predecessor was not read.
+    pub(crate) is_blind: bool,
+    /// Whether the writer checks reports of newer versions by a read. A single report then ends
+    /// the wait for a quorum of acknowledgements.
+    pub(crate) verifies_conflicts: bool,
 }
 
 /// A running put.
@@ -59,8 +69,14 @@ pub(crate) struct Put<A> {
     started: (Duration, Instant),
     /// The latest version that this put has signed.
     record: Record,
-    /// The newest version that the first read has found.
+    /// The newest known version before this put.
     previous: Option<Record>,
+    /// The expiry of an earlier version, as holders have reported it.
+    outlives: UnixTime,
+    /// Whether this is the put of a pair, and no quorum has been read since it began.
+    is_blind: bool,
+    /// Whether a read has not found the newer version that holders have reported.
+    has_false_report: bool,
     /// Whether the slot had a lease before this put.
     was_leased: bool,
     /// The number of versions that were sent.
@@ -131,7 +147,14 @@ impl<A: Address> Put<A> {
         }
 
         let clock = writer.clock.unwrap_or_else(|| now.unix.since_epoch());
-        let record = draft.sign(None, next_version_number(0, clock), ttl, rules, now.unix)?;
+        let record = draft.sign(
+            None,
+            next_version_number(0, clock),
+            now.unix,
+            ttl,
+            rules,
+            now.unix,
+        )?;
         if options.republish && !is_republishable(&record, &writer.signers, rules, now.unix) {
             return Err(PutErrorKind::NotRepublishable);
         }
@@ -151,6 +174,9 @@ impl<A: Address> Put<A> {
             started: (clock, now.monotonic),
             record,
             previous: None,
+            outlives: UnixTime::default(),
+            is_blind: false,
+            has_false_report: false,
             was_leased: false,
             attempts: 0,
             state: State::Queued,
@@ -209,16 +235,25 @@ impl<A: Address> Put<A> {
             cx.limits.record(slot, Source::UNKNOWN, cx.now.monotonic);
         }
 
+        // A put that is likely to fail reads first, so that it fails while it has changed nothing.
+        self.is_blind = self.sets_pair() && !cx.lacks_peers;
         let has_predecessor = matches!(self.draft, Draft::Pair { .. } | Draft::Signed { .. });
-        if has_predecessor || self.options.expected.is_some() {
+        if self.is_blind {
+            self.previous = cx.versions.newest(slot, None, cx.now.unix);
+        } else if has_predecessor || self.options.expected.is_some() {
             return self.read(self.get(Read::Quorum), Reply::Ready, cx);
         }
 
         // The wait for the join, or for an earlier put, must not shorten the TTL.
-        if cx.now.monotonic > self.started.1 {
-            self.sign(0, cx.now)?;
+        let cached = self.previous.as_ref().map(|previous| previous.version());
+        if cached.is_some() || cx.now.monotonic > self.started.1 {
+            self.sign(cached.unwrap_or(0), cx.now)?;
         }
         Ok(self.check())
+    }
+
+    const fn sets_pair(&self) -> bool {
+        matches!(self.draft, Draft::Pair { value: Some(_), .. })
     }
 
     fn get(&self, read: Read) -> Get<A> {
@@ -248,7 +283,12 @@ impl<A: Address> Put<A> {
             _ => {}
         }
 
-        self.sign(newest, cx.now)?;
+        let sent = if self.attempts > 0 {
+            self.record.version()
+        } else {
+            0
+        };
+        self.sign(newest.max(sent), cx.now)?;
         if self
             .previous
             .as_ref()
@@ -281,9 +321,14 @@ impl<A: Address> Put<A> {
     fn sign(&mut self, after: u64, now: Now) -> Result<(), PutErrorKind> {
         let version = next_version_number(after, self.clock(now));
         let previous = self.previous.as_ref();
-        self.record = self
-            .draft
-            .sign(previous, version, self.ttl, &self.writer.rules, now.unix)?;
+        self.record = self.draft.sign(
+            previous,
+            version,
+            self.outlives,
+            self.ttl,
+            &self.writer.rules,
+            now.unix,
+        )?;
         Ok(())
     }
 
@@ -320,6 +365,7 @@ impl<A: Address> Put<A> {
             // The store has failed. The safe assumption is a lease: a failed put then keeps it.
             _ => true,
         };
+        self.attempts += 1;
         Ok(self.send())
     }
 
@@ -336,9 +382,9 @@ impl<A: Address> Put<A> {
             expected: options.expected,
             republish: options.republish,
             wait,
+            is_blind: self.is_blind,
+            verifies_conflicts: self.record.kind().has_one_version() && !self.has_false_report,
         };
-
-        self.attempts += 1;
         self.wait(State::Sending, Action::Send(write))
     }
 
@@ -346,11 +392,27 @@ impl<A: Address> Put<A> {
         let limit = cx.config.replicas(self.options.replication_factor);
         stored.count = stored.count.limited_to(limit);
 
-        let may_have_lost = self.options.expected.is_some() || reported_version(&stored).is_some();
-        if may_have_lost && self.record.kind().has_one_version() {
-            return self.verify(self.get(Read::All), Box::new(stored), Reply::Ready, cx);
+        // Without the verdict of a peer, a blind write has skipped the local store too.
+        let is_unanswered = stored.holders.is_empty() && stored.refused.is_empty() && !stored.local;
+        let needs_no_peer = self
+            .options
+            .quorum
+            .unwrap_or(stored.count.replication_factor)
+            <= 1;
+        if self.is_blind && is_unanswered && needs_no_peer {
+            self.is_blind = false;
+            return self.read(self.get(Read::Quorum), Reply::Ready, cx);
         }
-        self.judge(stored, cx)
+
+        let next = self.record.version().saturating_add(1);
+        let read = match reported_version(&stored) {
+            _ if !self.record.kind().has_one_version() => return self.judge(stored, cx),
+            _ if self.options.expected.is_some() => Read::All,
+            Some(reported) => Read::AtLeast(reported.max(next)),
+            None if self.is_blind && relies_on_joining_nodes(&stored, cx) => Read::AtLeast(next),
+            None => return self.judge(stored, cx),
+        };
+        self.verify(self.get(read), Box::new(stored), Reply::Ready, cx)
     }
 
     fn verify(
@@ -360,15 +422,22 @@ impl<A: Address> Put<A> {
         reply: Reply<A>,
         cx: &mut Context<'_>,
     ) -> Next<A> {
-        let newest = match get.advance(reply, cx) {
+        let (newest, is_confirmed) = match get.advance(reply, cx) {
             Step::Do(action) => return Ok(self.wait(State::Verifying(get, stored), action)),
-            Step::Done(Ok(mut found)) => found.records.pop(),
+            Step::Done(Ok(mut found)) => (found.records.pop(), found.is_confirmed()),
             Step::Done(Err(error)) if self.options.expected.is_some() => return Err(error.into()),
-            Step::Done(Err(_)) => None,
+            Step::Done(Err(_)) => (None, false),
         };
         let Some(winner) = newest.filter(|newest| self.loses_to(newest)) else {
             return self.judge(*stored, cx);
         };
+
+        // The winner may have been acknowledged before this put began.
+        self.outlives = self.outlives.max(winner.expiry());
+        if self.is_blind {
+            self.is_blind = !is_confirmed;
+            return self.outbid(winner.version(), cx.now);
+        }
 
         // Only a write that began after this write has a greater version that is not ahead of the
         // clock.
@@ -394,9 +463,16 @@ impl<A: Address> Put<A> {
             Some(Verdict::Stale { current } | Verdict::Conflict { current }) => {
                 return self.outbid(current, cx.now);
             }
+            Some(Verdict::Outlived { expiry }) => return self.outlive(expiry, cx.now),
             Some(Verdict::Full | Verdict::KeyFull) => return Err(PutErrorKind::StoreFull),
             Some(Verdict::Refused(error)) => return Err(error.into()),
             Some(_) => return Err(PutErrorKind::StoreFailed),
+        }
+
+        // A report has ended the wait for W acknowledgements, so the put has to wait for them now.
+        if stored.is_contested && !self.has_false_report && self.record.kind().has_one_version() {
+            self.has_false_report = true;
+            return Ok(self.send());
         }
 
         let Err(error) = self.check_quorum(&stored) else {
@@ -410,6 +486,9 @@ impl<A: Address> Put<A> {
         let reason = stored.count.cause.map(|cause| cause.reason);
         match (reason.filter(|_| has_versions), reported_version(&stored)) {
             (Some(Reason::NewerVersion), Some(current)) => self.outbid(current, cx.now),
+            (Some(Reason::NewerVersion), None) if let Some(expiry) = reported_expiry(&stored) => {
+                self.outlive(expiry, cx.now)
+            }
             (Some(Reason::Clock), _) if may_retry && is_ahead => Ok(self.pause()),
             (Some(Reason::RateLimited), _) if may_retry => Ok(self.pause()),
             (Some(Reason::RateLimited), _) => Err(PutErrorKind::RateLimited),
@@ -429,18 +508,25 @@ impl<A: Address> Put<A> {
         self.wait(State::Pausing, Action::Sleep(RETRY_PAUSE))
     }
 
+    /// Sends a version that lasts as long as an earlier version.
+    fn outlive(&mut self, expiry: UnixTime, now: Now) -> Next<A> {
+        self.outlives = self.outlives.max(expiry);
+        self.outbid(self.record.version(), now)
+    }
+
     /// Sends a version after `current`, if the last write wins for this kind of record.
     fn outbid(&mut self, current: u64, now: Now) -> Next<A> {
         let may_outbid = matches!(self.draft, Draft::Pair { .. } | Draft::Provider { .. });
         // A clock within the tolerance of the holders may have produced the version.
         let is_plausible = UnixTime::from_micros(current) <= now.unix + 2 * MAX_CLOCK_SKEW;
-        if !may_outbid || !is_plausible || self.attempts == MAX_ATTEMPTS {
+        if !may_outbid || !is_plausible || self.attempts >= MAX_ATTEMPTS {
             return Err(PutErrorKind::Conflict {
                 current: Some(current),
             });
         }
 
         self.sign(current.max(self.record.version()), now)?;
+        self.attempts += 1;
         Ok(self.send())
     }
 
@@ -448,7 +534,7 @@ impl<A: Address> Put<A> {
         let previous = self
             .previous
             .as_ref()
-            .filter(|previous| previous.is_live(now.unix));
+            .filter(|previous| previous.is_live(now.unix) && !self.sets_pair());
         Written {
             key: self.record.key(),
             version: self.record.version(),
@@ -475,8 +561,11 @@ impl<A: Address> Put<A> {
         &mut self,
         result: Result<Written<A>, PutErrorKind>,
     ) -> Step<Result<Written<A>, PutError>> {
-        let ends_lease = match result {
+        let ends_lease = match &result {
             Ok(_) => self.replaces_lease() && self.was_leased,
+            // The version spreads when the partition ends, and ends the lease of its predecessor.
+            // Without a new lease, the key would lose both values.
+            Err(error) if self.is_blind && is_partitioned(error) => false,
             Err(_) => self.takes_lease() && self.attempts > 0 && !self.was_leased,
         };
         if !ends_lease {
@@ -501,9 +590,40 @@ impl<A: Address> Put<A> {
     }
 }
 
-/// The newer version that verdicts report: the median of the subnets, which one subnet cannot
-/// raise.
+/// Whether a write has missed its majority while nodes did not answer.
+fn is_partitioned(error: &PutErrorKind) -> bool {
+    matches!(error, PutErrorKind::QuorumNotMet { replicas, .. } if replicas.unreachable > 0 && replicas.check(None).is_err())
+}
+
+/// Whether a blind write lacks a read quorum of acknowledgements from nodes that would know a newer
+/// version.
+fn relies_on_joining_nodes<A>(stored: &Stored<A>, cx: &Context<'_>) -> bool {
+    let joining = stored.unchecked + usize::from(stored.local && cx.is_joining);
+    let holders = stored.count.replication_factor;
+    joining > 0 && stored.count.counted() < joining + majority(holders)
+}
+
+/// The newer version that verdicts report.
 fn reported_version<A: Address>(stored: &Stored<A>) -> Option<u64> {
+    median_report(stored, |verdict| match verdict {
+        Verdict::Stale { current } | Verdict::Conflict { current } => Some(current),
+        _ => None,
+    })
+}
+
+/// The later expiry that verdicts report.
+fn reported_expiry<A: Address>(stored: &Stored<A>) -> Option<UnixTime> {
+    median_report(stored, |verdict| match verdict {
+        Verdict::Outlived { expiry } => Some(expiry),
+        _ => None,
+    })
+}
+
+/// The median of what the subnets report, which one subnet cannot raise.
+fn median_report<A: Address, T: Copy + Ord>(
+    stored: &Stored<A>,
+    report: fn(Verdict) -> Option<T>,
+) -> Option<T> {
     let peers = stored
         .refused
         .iter()
@@ -511,12 +631,12 @@ fn reported_version<A: Address>(stored: &Stored<A>) -> Option<u64> {
     let local = stored.leased.or(stored.local_refusal);
     let mut reports = BTreeMap::new();
     for (source, verdict) in peers.chain(local.map(|verdict| (Source::UNKNOWN, verdict))) {
-        if let Verdict::Stale { current } | Verdict::Conflict { current } = verdict {
-            reports.insert(source, current);
+        if let Some(reported) = report(verdict) {
+            reports.insert(source, reported);
         }
     }
 
-    let mut versions: Vec<u64> = reports.into_values().collect();
-    versions.sort_unstable();
-    versions.get(versions.len().checked_sub(1)? / 2).copied()
+    let mut reports: Vec<T> = reports.into_values().collect();
+    reports.sort_unstable();
+    reports.get(reports.len().checked_sub(1)? / 2).copied()
 }

@@ -178,6 +178,13 @@ impl StoreEntry {
         }
     }
 
+    /// The entry for a key-value pair whose writer has not read the previous version. A holder
+    /// takes it only in place of a smaller version that expires no later.
+    pub(crate) fn blind(record: Record) -> Self {
+        let expected = record.version().saturating_sub(1);
+        Self::new(record, Some(expected))
+    }
+
     /// Verifies the record of a received entry.
     #[must_use]
     pub fn verify(

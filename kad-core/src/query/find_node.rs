@@ -17,7 +17,7 @@ use crate::{Address, Contact, Event, Instant, Key, Kind, StoreOp, StoreReply};
 pub(crate) struct FindNode<A> {
     search: Option<PeerRecordSearch>,
     /// Whether to wait for overdue responses of the closest peers until they count as down.
-    is_exact: bool,
+    pub(super) is_exact: bool,
     pub(super) trace: Option<Trace<A>>,
 }
 

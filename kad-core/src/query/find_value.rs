@@ -1,11 +1,13 @@
 //! Reading: FIND_VALUE at the nodes on the way to a key, until there are enough results.
 
 mod confirmation;
+mod digests;
 mod versions;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use self::digests::{Answer, Digests};
 use self::versions::{HolderSet, Versions};
 use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{Coverage, FindValue, Found, MAX_RECORDS, Request, Response, Want};
@@ -89,6 +91,7 @@ pub(crate) struct FindValueTask<A> {
     /// The next page of the local store; `None` for the first page.
     local_page: Option<Page>,
     versions: Versions,
+    digests: Digests<A>,
     holders: Vec<Holder<A>>,
     /// Holders that have more subkeys, and the next page of each.
     pages: Vec<(Contact<A>, Page)>,
@@ -124,6 +127,7 @@ impl<A: Address> FindValueTask<A> {
         policy: ReadPolicy,
         voters: Voters,
     ) -> Self {
+        let ends_at_first = matches!(read, Read::First | Read::Large) || policy.quorum == Some(1);
         Self {
             request,
             read,
@@ -136,6 +140,7 @@ impl<A: Address> FindValueTask<A> {
             local: LocalOp::NotStarted,
             local_page: None,
             versions: Versions::default(),
+            digests: Digests::new(!ends_at_first && request.kind != Kind::Immutable),
             holders: Vec::new(),
             pages: Vec::new(),
             reading: Vec::new(),
@@ -149,6 +154,19 @@ impl<A: Address> FindValueTask<A> {
 
     pub(crate) fn is_large(&self) -> bool {
         self.read == Read::Large
+    }
+
+    pub(crate) fn is_fetching_from(&self, peer: NodeId) -> bool {
+        self.digests.is_fetching_from(peer)
+    }
+
+    /// The first request to a peer.
+    fn ask(&mut self, peer: Contact<A>, lookup: &Lookup<A>) -> QueryAction<A> {
+        let mut request = self.request;
+        if request.want == Want::Record {
+            request.want = self.digests.ask(peer.id, lookup);
+        }
+        QueryAction::Ask(peer, Request::FindValue(request))
     }
 
     /// A part of the result radius is known: the nodes in it are asked too, a few at a time.
@@ -169,13 +187,13 @@ impl<A: Address> FindValueTask<A> {
     /// Whether an abandoned response may still come, to the first request or to one for a further
     /// page.
     fn is_response_overdue(&self, lookup: &Lookup<A>) -> bool {
-        lookup.is_response_overdue() || !self.reading.is_empty()
+        lookup.is_response_overdue() || !self.reading.is_empty() || self.digests.claims() > 0
     }
 
     /// Whether a late response may change the outcome.
     fn wants_late_answers(&self, lookup: &Lookup<A>) -> bool {
         let wants_records = match self.read {
-            Read::First | Read::Large | Read::Quorum | Read::All => {
+            Read::First | Read::Large | Read::Quorum | Read::AtLeast(_) | Read::All => {
                 self.versions.is_empty() || !self.reading.is_empty()
             }
             Read::Providers(_) | Read::CountReplicas => !self.has_enough_subkeys(),
@@ -268,31 +286,61 @@ impl<A: Address> FindValueTask<A> {
         match self.read {
             Read::First | Read::Large => !self.versions.is_empty(),
             Read::Quorum => !self.has_overflow() && self.has_quorum_of_holders(lookup),
+            Read::AtLeast(version) => {
+                self.versions
+                    .records()
+                    .any(|record| record.version() >= version)
+                    && self.has_quorum_of_holders(lookup)
+            }
             Read::Providers(_) => self.has_enough_subkeys() && self.has_quorum_of_holders(lookup),
             Read::All | Read::CountReplicas => false,
         }
     }
 
-    /// Takes the records of a holder; `None` is the local store.
-    pub(super) fn on_values(
-        &mut self,
-        from: Option<&Contact<A>>,
-        found: Vec<Found>,
-        next: Option<Subkey>,
-    ) -> Result<(), InvalidResponse> {
+    /// Checks that records are of the requested key and kind, and not too many.
+    fn check(&self, found: &[Found]) -> Result<(), InvalidResponse> {
         let FindValue {
             key, kind, want, ..
         } = self.request;
+        // An endpoint asks for the records of a list in place of their digests.
+        let takes_records = want == Want::Record || kind.has_subkeys();
         let matches = |found: &Found| match found {
-            Found::Record(record) => {
-                want == Want::Record && record.key() == key && record.kind() == kind
-            }
-            Found::Digest { .. } => want == Want::Digest,
+            Found::Record(record) => takes_records && record.key() == key && record.kind() == kind,
+            Found::Digest { .. } => true,
         };
         let limit = if kind.has_subkeys() { MAX_RECORDS } else { 1 };
         if found.len() > limit || !found.iter().all(matches) {
             return Err(InvalidResponse);
         }
+        Ok(())
+    }
+
+    fn on_answer(&mut self, answer: Answer<A>) -> Result<(), InvalidResponse> {
+        self.check(&answer.found)?;
+        if self.request.want == Want::Digest {
+            self.count(answer);
+            return Ok(());
+        }
+
+        // The records of this answer may prove the digests of earlier answers.
+        self.digests.push(answer)?;
+        while let Some(answer) = self.digests.pop() {
+            self.count(answer);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, answer: Answer<A>) {
+        self.on_values(Some(&answer.from), answer.found, answer.next);
+        self.is_partial |= lacks_records(answer.coverage);
+        if self.answers.len() < MAX_ANSWERS {
+            self.answers
+                .insert(answer.from.id, (answer.from, answer.coverage));
+        }
+    }
+
+    /// Takes the records of a holder; `None` is the local store.
+    fn on_values(&mut self, from: Option<&Contact<A>>, found: Vec<Found>, next: Option<Subkey>) {
         let is_empty = found.is_empty();
         let last = found.last().and_then(|found| match found {
             Found::Record(record) => Some(record.subkey()),
@@ -305,6 +353,8 @@ impl<A: Address> FindValueTask<A> {
                 bytes += record.as_bytes().len();
                 let position = self.request.page_position(record.subkey());
                 self.versions.add(position, record, holder);
+            } else {
+                self.versions.add_outdated(holder);
             }
         }
         let id = from.map(|from| from.id);
@@ -317,10 +367,10 @@ impl<A: Address> FindValueTask<A> {
         };
         self.unfinished.remove(&id);
         // A page may be empty because all of its records have expired.
-        let has_records = kind.has_subkeys() && (is_empty || last.is_some());
+        let has_records = self.request.kind.has_subkeys() && (is_empty || last.is_some());
         let Some(after) = next.filter(|next| has_records && self.has_next_page(page, last, *next))
         else {
-            return Ok(());
+            return;
         };
         self.unfinished.insert(id);
         let is_large = bytes >= LARGE_PAGE_BYTES;
@@ -335,7 +385,6 @@ impl<A: Address> FindValueTask<A> {
                 None => self.local_page = Some(page),
             }
         }
-        Ok(())
     }
 
     /// Whether another page follows. The pages of a holder end where the first one began, and each
@@ -372,8 +421,8 @@ impl<A: Address> FindValueTask<A> {
 
     /// The newest versions of which holders have sent older versions.
     pub(crate) fn repairs(&self) -> impl Iterator<Item = ReadRepair<A>> {
-        let has_versions =
-            matches!(self.read, Read::Quorum | Read::All) && self.request.kind != Kind::Immutable;
+        let has_versions = matches!(self.read, Read::Quorum | Read::AtLeast(_) | Read::All)
+            && self.request.kind != Kind::Immutable;
         let limit = if has_versions { MAX_REPAIRS } else { 0 };
         self.versions.outdated().take(limit).map(|(record, stale)| {
             let holders = self.holders.iter().enumerate();
@@ -459,20 +508,40 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             LocalOp::Pending => return QueryAction::Wait,
             LocalOp::Done => {}
         }
+
+        if let Some(holder) = self.digests.next_fetch(lookup) {
+            return QueryAction::Ask(holder, Request::FindValue(self.request));
+        }
         if self.has_enough_holders(lookup) {
+            // A holder may have claimed a newer version than the quorum has.
+            return QueryAction::finish_if(self.digests.timely_claims().next().is_none());
+        }
+        if self.can_do_without_late_peers(lookup) {
             return QueryAction::Finish;
         }
+
         if !self.has_enough_subkeys()
             && let Some((holder, page)) = self.pages.pop()
         {
             self.reading.push((holder.id, page));
             return QueryAction::Ask(holder, Request::FindValue(self.request_for(Some(page))));
         }
+
+        if self.seems_absent(lookup) {
+            // If the first k nodes have refused the record, the next nodes hold it.
+            lookup.ask_ahead(holders::reach(self.policy.k));
+        } else {
+            lookup.ask_ahead(0);
+            if self.has_asked_enough(lookup) {
+                return QueryAction::Wait;
+            }
+        }
+
         match lookup.next() {
             Step::Ask(contact) if self.defence.is_probing() => {
                 QueryAction::find_node(contact, lookup)
             }
-            Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.request)),
+            Step::Ask(contact) => self.ask(contact, lookup),
             // No other peer is left to ask, so that late answers are worth waiting for.
             Step::Done if self.is_response_overdue(lookup) && self.wants_late_answers(lookup) => {
                 QueryAction::Wait
@@ -505,11 +574,12 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
                 coverage,
                 closer,
             } => {
-                self.on_values(Some(from), found, next)?;
-                self.is_partial |= lacks_records(coverage);
-                if self.answers.len() < MAX_ANSWERS {
-                    self.answers.insert(from.id, (from.clone(), coverage));
-                }
+                self.on_answer(Answer {
+                    from: from.clone(),
+                    found,
+                    next,
+                    coverage,
+                })?;
                 Ok(closer.into())
             }
             // The lookup of a part of the result radius sends FIND_NODE.
@@ -520,14 +590,24 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
     /// A peer that has failed sends no further page.
     fn on_failure(&mut self, id: NodeId) -> bool {
         self.reading.retain(|(holder, _)| *holder != id);
+        self.digests.on_ended(id);
         if self.failed.len() < MAX_HOLDERS {
             self.failed.insert(id);
         }
         false
     }
 
+    fn on_deferred(&mut self, id: NodeId) {
+        self.digests.on_ended(id);
+    }
+
+    fn on_late(&mut self, id: NodeId) {
+        self.digests.on_late(id);
+    }
+
     /// A page may still come.
-    fn on_abandoned(&mut self, _: NodeId) -> bool {
+    fn on_abandoned(&mut self, id: NodeId) -> bool {
+        self.digests.on_late(id);
         false
     }
 
@@ -542,8 +622,13 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             self.is_partial |= lacks_records(coverage);
             self.local_answer = Some(self.policy.coverage.and(coverage));
             // Records that do not match would be a bug of the driver, and are ignored.
-            let is_valid = self.on_values(None, found, next).is_ok();
-            if is_valid && self.local_page.is_some() && !self.has_enough_subkeys() {
+            if self.check(&found).is_err() {
+                return;
+            }
+
+            self.digests.remember(&found);
+            self.on_values(None, found, next);
+            if self.local_page.is_some() && !self.has_enough_subkeys() {
                 self.local = LocalOp::NotStarted;
             }
         }

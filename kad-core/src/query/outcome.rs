@@ -132,7 +132,8 @@ pub struct Written<A> {
     pub version: u64,
     /// When the record ends, unless it is republished.
     pub expires: UnixTime,
-    /// The version of the live value that the put has replaced or deleted, if the put has read it.
+    /// The version of the live value that the put has replaced or deleted. Only the writes of
+    /// signed records and the deletions of key-value pairs read it.
     pub previous: Option<u64>,
     /// Whether a concurrent write has replaced this key-value pair already.
     pub is_superseded: bool,
@@ -159,6 +160,8 @@ pub struct WrittenMany<A> {
 pub struct Stored<A> {
     /// The nodes that acknowledged the record.
     pub holders: Vec<Contact<A>>,
+    /// The number of `holders` whose verdict is [`Verdict::Unchecked`].
+    pub unchecked: usize,
     /// Whether this node is one of the closest, and stores a replica itself.
     pub local: bool,
     /// Why this node has no replica, although it is one of the closest.
@@ -170,6 +173,8 @@ pub struct Stored<A> {
     pub refused: Vec<(Contact<A>, Verdict)>,
     /// The verdicts, counted by the [quorum rule](crate::quorum).
     pub count: ReplicaCount,
+    /// Whether reports of another version have ended the wait for a quorum of acknowledgements.
+    pub is_contested: bool,
 }
 
 impl<A> Stored<A> {

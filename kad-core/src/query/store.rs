@@ -14,17 +14,18 @@ use alloc::vec::Vec;
 
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
+use crate::operation::Write;
 use crate::protocol::message::{Request, Response, StoreEntry};
-use crate::quorum::{MIN_VOTING_SUBNETS, Voters, Wait};
-
+use crate::query::outcome::Stored;
 use crate::query::task::{
     InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
 };
+use crate::quorum::{MIN_VOTING_SUBNETS, Reason, Vote, Voters, Wait, majority};
 use crate::record::{Kind, Record};
 use crate::replication::replicas::{Next, Payload, Replicas};
 use crate::replication::{PlacementPolicy, holders};
 use crate::routing::density::SybilDefence;
-use crate::{Address, Contact, Event, Key, NodeId, StoreReply};
+use crate::{Address, Contact, Event, Key, NodeId, RecordError, StoreReply, Verdict};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
@@ -44,6 +45,12 @@ pub(crate) struct StoreTask<A> {
     recipients: Vec<Contact<A>>,
     /// When the application gets its result.
     wait: Wait,
+    /// [`Write::is_blind`].
+    is_blind: bool,
+    /// [`Write::verifies_conflicts`].
+    verifies_conflicts: bool,
+    /// Whether reports of another version have decided the write.
+    is_contested: bool,
     voters: Voters,
     /// Whether the lookup has found the closest nodes.
     knows_closest: bool,
@@ -83,17 +90,25 @@ impl<A: Address> StoreTask<A> {
             wanted,
             recipients: Vec::new(),
             wait: Wait::All,
+            is_blind: false,
+            verifies_conflicts: false,
+            is_contested: false,
             voters: Voters::new(policy.kind, policy.k),
             knows_closest: false,
         }
     }
 
-    /// Makes it a write for the application.
-    pub(crate) fn for_application(self, wait: Wait, voters: Voters) -> Self {
+    /// A write for the application.
+    pub(crate) fn for_application(write: Write, voters: Voters, policy: &PlacementPolicy) -> Self {
+        let reason = StoreReason::Publish {
+            republish: write.republish,
+        };
         Self {
-            wait,
+            wait: write.wait,
+            is_blind: write.is_blind,
+            verifies_conflicts: write.verifies_conflicts,
             voters,
-            ..self
+            ..Self::new(write.record, write.expected, reason, policy)
         }
     }
 
@@ -129,20 +144,18 @@ impl<A: Address> StoreTask<A> {
         self.replicas.is_stored_locally()
     }
 
-    /// Whether enough of the k closest hold the record. If these are a Sybil cluster, the
-    /// application has to wait for the result radius.
-    pub(super) fn has_quorum(&mut self, lookup: &Lookup<A>) -> bool {
-        let quorum = match self.wait {
-            Wait::Quorum => None,
-            Wait::Replicas(replicas) => Some(replicas),
-            Wait::All => return false,
-        };
+    /// Whether enough of the k closest hold the record, or a newer version. If these are a Sybil
+    /// cluster, the application has to wait for the result radius.
+    pub(super) fn is_decided(&mut self, lookup: &Lookup<A>) -> bool {
+        if self.wait == Wait::All {
+            return false;
+        }
         if !self.knows_closest {
             self.replicas.is_local_holder = self.is_likely_holder(lookup);
         }
 
-        let lacks_lease = self.takes_lease() && !self.is_stored_locally();
-        if lacks_lease || !self.replicas.has_outcome() || self.suspects_cluster(lookup) {
+        let awaits_lease = self.takes_lease() && self.local != LocalOp::Done;
+        if awaits_lease || !self.replicas.has_outcome() || self.suspects_cluster(lookup) {
             return false;
         }
 
@@ -155,11 +168,24 @@ impl<A: Address> StoreTask<A> {
         let tally = self
             .replicas
             .tally(&self.voters, Some(lookup), false, is_holder);
-        tally.has_write_quorum(quorum)
+        if self.wait.is_met(&tally, self.is_blind) {
+            return true;
+        }
+
+        let newer = tally.votes(Vote::No(Reason::NewerVersion));
+        let is_conflict = if self.verifies_conflicts {
+            newer > 0
+        } else {
+            newer >= majority(tally.replication_factor())
+        };
+        self.is_contested =
+            is_conflict && self.wait == Wait::Quorum && tally.has_quorum_with_newer_versions();
+        self.is_contested
     }
 
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
-        self.defence.is_probing() || self.defence.has_clustered_candidates(lookup)
+        self.defence.is_probing()
+            || lookup.may_hide_nodes() && self.defence.has_clustered_candidates(lookup)
     }
 
     /// Whether a contact that has not answered yet gets the record immediately. Near a Sybil
@@ -170,10 +196,32 @@ impl<A: Address> StoreTask<A> {
             && !self.suspects_cluster(lookup)
     }
 
+    /// A likely holder that was asked only for contacts. It gets the record while the lookup still
+    /// waits for other peers, which may be dead.
+    fn skipped_holder(&self, lookup: &Lookup<A>) -> Option<Contact<A>> {
+        let is_near = lookup.has_converged() || lookup.waits_only_for_late_peers();
+        if self.wait == Wait::All || !is_near || self.suspects_cluster(lookup) {
+            return None;
+        }
+        lookup
+            .results()
+            .find(|peer| !self.replicas.contains(peer.id) && lookup.is_among_closest(peer.id))
+    }
+
+    /// Whether the local replica has yet to be written, and may be. A blind write first needs the
+    /// verdict of a peer. Otherwise the failed put of a node that is cut off, or whose clock is
+    /// ahead, would stay in its store and replace acknowledged values later.
+    fn may_write_locally(&self) -> bool {
+        let wrong_clock = Verdict::Refused(RecordError::FromTheFuture);
+        let mut verdicts = self.replicas.verdicts();
+        self.local == LocalOp::NotStarted
+            && (!self.is_blind || verdicts.any(|(_, verdict)| verdict != wrong_clock))
+    }
+
     /// Whether the local replica is written before the closest nodes have answered.
     fn writes_locally_now(&self, lookup: &Lookup<A>) -> bool {
         // With `expected`, the closest nodes decide first.
-        if self.local != LocalOp::NotStarted || self.expected.is_some() {
+        if !self.may_write_locally() || self.expected.is_some() {
             return false;
         }
         match self.reason {
@@ -236,7 +284,7 @@ impl<A: Address> StoreTask<A> {
         // bytes.
         let needs_replica = self.takes_lease()
             || self.replicas.is_local_holder && self.reason != StoreReason::Republish;
-        if self.local == LocalOp::NotStarted && needs_replica {
+        if self.may_write_locally() && needs_replica {
             return self.put_locally();
         }
         // The nodes that replaced a late one may have refused the record.
@@ -282,7 +330,11 @@ impl<A: Address> StoreTask<A> {
 
     /// The record, to be stored only if the holder has no later version than `expected`.
     fn entry(&self, expected: Option<u64>) -> StoreEntry {
-        StoreEntry::new(self.record.clone(), expected)
+        if self.is_blind {
+            StoreEntry::blind(self.record.clone())
+        } else {
+            StoreEntry::new(self.record.clone(), expected)
+        }
     }
 
     /// Writes the local replica. A leased record is due again soon, until enough nodes have
@@ -357,7 +409,10 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         match lookup.next() {
             Step::Ask(contact) if self.may_store(lookup, contact.id) => self.add_replica(contact),
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
-            Step::Wait => QueryAction::Wait,
+            Step::Wait => match self.skipped_holder(lookup) {
+                Some(holder) => self.add_replica(holder),
+                None => QueryAction::Wait,
+            },
             Step::Done if self.defence.is_probing() => self.complete_part(lookup, idle),
             Step::Done => self.complete(lookup, idle),
         }
@@ -422,8 +477,12 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     }
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let outcome = self.replicas.has_outcome().then(|| {
-            self.replicas
+        let has_outcome =
+            self.replicas.has_outcome() || self.is_blind && self.policy.holder_id.is_some();
+        let outcome = has_outcome.then(|| Stored {
+            is_contested: self.is_contested,
+            ..self
+                .replicas
                 .outcome(self.takes_lease(), &self.voters, lookup, end.has_ended)
         });
         Some(Event::Stored(end.with(outcome)))

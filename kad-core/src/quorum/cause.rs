@@ -50,8 +50,10 @@ impl Reason {
     /// The reason of a verdict; `None` for an acknowledgement.
     pub(crate) const fn of(verdict: Verdict) -> Option<Self> {
         Some(match verdict {
-            Verdict::Stored | Verdict::Unchanged => return None,
-            Verdict::Stale { .. } | Verdict::Conflict { .. } => Self::NewerVersion,
+            Verdict::Stored | Verdict::Unchanged | Verdict::Unchecked => return None,
+            Verdict::Stale { .. } | Verdict::Conflict { .. } | Verdict::Outlived { .. } => {
+                Self::NewerVersion
+            }
             Verdict::RateLimited => Self::RateLimited,
             Verdict::Full => Self::Full,
             Verdict::KeyFull => Self::KeyFull,

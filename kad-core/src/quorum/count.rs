@@ -163,8 +163,8 @@ pub struct Shortfall {
     pub needed: usize,
     /// Whether several nodes of one subnet have counted as one.
     pub counts_subnets: bool,
-    /// Whether the quorum is that of a read. A write of a key-value pair or of a signed record
-    /// begins with a read.
+    /// Whether the quorum is that of a read. A deletion and the write of a signed record begin with
+    /// a read, and so does the put of a key-value pair on a node that has lost most of its peers.
     pub is_read: bool,
     /// The most frequent cause; `None` if no node has failed or refused, as when the caller asks
     /// for more replicas than the network has.

@@ -260,7 +260,7 @@ impl Tally {
     }
 
     /// N.
-    fn replication_factor(&self) -> usize {
+    pub(crate) fn replication_factor(&self) -> usize {
         self.storing.min(self.configured).max(1)
     }
 
@@ -299,6 +299,12 @@ impl Tally {
             self.write_quorum()
         };
         self.replica_count().check_against(quorum, default).is_ok()
+    }
+
+    /// Whether W voters have the version of a write or a newer version.
+    pub(crate) fn has_quorum_with_newer_versions(&self) -> bool {
+        let votes = self.votes(Vote::Yes) + self.votes(Vote::No(Reason::NewerVersion));
+        !self.may_be_dominated() && votes >= self.write_quorum()
     }
 
     /// Checks whether a read is confirmed: it has `quorum` answers, or by default R votes.

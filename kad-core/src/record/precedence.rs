@@ -3,7 +3,7 @@
 use core::cmp::Ordering;
 
 use super::{Kind, RawRecord, Record, RecordError};
-use crate::PublicKey;
+use crate::{PublicKey, UnixTime};
 
 /// Compares two records of one slot. The greater one wins on each node, whatever the order of
 /// arrival.
@@ -37,13 +37,31 @@ pub fn version_order(a: &RawRecord, b: &RawRecord) -> Ordering {
 ///
 /// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier
 /// version does not indicate another writer: the holder has missed a write, or has joined since.
+///
+/// The writer of a key-value pair sets `expected` in place of a read. That write also fails where
+/// the held version expires later, as the held version could return after its successor.
 #[must_use]
 pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
     let current = stored.map_or(0, RawRecord::version);
-    if expected.is_some_and(|expected| expected < current) {
-        return Verdict::Conflict { current };
+    let order = stored.map(|stored| precedence(incoming.as_raw(), stored));
+    let is_pair = incoming.kind() == Kind::KeyValue;
+
+    // A repair may have delivered a pair sooner than its writer.
+    let is_repeated = is_pair && order == Some(Ordering::Equal);
+    if let Some((expected, stored)) = expected.zip(stored)
+        && !is_repeated
+    {
+        if expected < current {
+            return Verdict::Conflict { current };
+        }
+        if is_pair && stored.expiry() > incoming.expiry() {
+            return Verdict::Outlived {
+                expiry: stored.expiry(),
+            };
+        }
     }
-    match stored.map(|stored| precedence(incoming.as_raw(), stored)) {
+
+    match order {
         None | Some(Ordering::Greater) => Verdict::Stored,
         Some(Ordering::Equal) => Verdict::Unchanged,
         Some(Ordering::Less) if incoming.kind() == Kind::Immutable => Verdict::Unchanged,
@@ -58,7 +76,8 @@ pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Optio
     }
 }
 
-/// The result of storing one record. Only the first two are acknowledgements.
+/// The result of storing one record. Only `Stored`, `Unchanged` and `Unchecked` are
+/// acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
@@ -94,13 +113,22 @@ pub enum Verdict {
     StoresNothing,
     /// The node lacks the offered value and could not fetch it: it needs the bytes.
     Wanted,
+    /// The node has an older version of a key-value pair that expires later. Only a write with an
+    /// expected version gets this verdict.
+    Outlived {
+        /// The expiry of the held version.
+        expiry: UnixTime,
+    },
+    /// A key-value pair with an expected version is on disk. But the node has not finished its
+    /// first repair, so a later version may exist.
+    Unchecked,
 }
 
 impl Verdict {
     /// Whether the node has this version now, or the same immutable value with a later expiry.
     #[must_use]
     pub const fn is_acknowledgement(&self) -> bool {
-        matches!(self, Self::Stored | Self::Unchanged)
+        matches!(self, Self::Stored | Self::Unchanged | Self::Unchecked)
     }
 
     /// Whether the next node in the order of holders gets the record instead: this one has neither
@@ -110,7 +138,10 @@ impl Verdict {
         !self.is_acknowledgement()
             && !matches!(
                 self,
-                Self::Stale { .. } | Self::Conflict { .. } | Self::RateLimited
+                Self::Stale { .. }
+                    | Self::Conflict { .. }
+                    | Self::Outlived { .. }
+                    | Self::RateLimited
             )
     }
 

@@ -54,6 +54,8 @@ pub(super) struct RegionPlacement<A> {
     pub(super) policy: PlacementPolicy,
     /// The prefix of the keys whose k closest nodes are known.
     pub(super) known: Prefix,
+    /// [`Write::is_blind`](crate::operation::Write::is_blind).
+    pub(super) is_blind: bool,
     nodes: Vec<Recipient<A>>,
     pub(super) records: Vec<PlacedRecord<A>>,
 }
@@ -68,6 +70,10 @@ struct Recipient<A> {
     sent: Option<Vec<usize>>,
     /// Whether it has answered a STORE of this page.
     has_answered: bool,
+    /// Whether it has answered the lookup. Until then it is sent no records.
+    is_found: bool,
+    /// Whether its current response is late.
+    is_late: bool,
     has_failed: bool,
 }
 
@@ -100,6 +106,8 @@ impl<A: Address> Recipient<A> {
             waiting: Vec::new(),
             sent: None,
             has_answered: false,
+            is_found: true,
+            is_late: false,
             has_failed: false,
         }
     }
@@ -119,10 +127,9 @@ impl<A: Address> Recipient<A> {
         Some(Request::Offer { entries })
     }
 
-    fn next_store(&mut self, records: &mut [PlacedRecord<A>]) -> Option<Request> {
+    fn next_store(&mut self, records: &mut [PlacedRecord<A>], is_blind: bool) -> Option<Request> {
         let entries = self.take_batch(records, MAX_RECORD_BYTES, |payload, next| {
-            let record = payload.record().filter(|_| *next == Next::Store)?;
-            Some(record.clone().into())
+            payload.entry(is_blind).filter(|_| *next == Next::Store)
         })?;
         Some(Request::Store {
             entries,
@@ -181,6 +188,7 @@ impl<A: Address> RegionPlacement<A> {
         Self {
             policy,
             known: Prefix::ALL,
+            is_blind: false,
             nodes: Vec::new(),
             records: Vec::new(),
         }
@@ -199,6 +207,45 @@ impl<A: Address> RegionPlacement<A> {
                 self.nodes.push(Recipient::new(contact));
             }
         }
+        for contact in lookup.late_peers() {
+            if self.position(contact.id).is_none() {
+                self.nodes.push(Recipient {
+                    is_found: false,
+                    is_late: true,
+                    ..Recipient::new(contact)
+                });
+            }
+        }
+    }
+
+    /// A node has answered the lookup, at this address.
+    pub(super) fn on_found(&mut self, contact: &Contact<A>) {
+        let mut nodes = self.nodes.iter_mut();
+        let Some(node) = nodes.find(|node| node.contact.id == contact.id && !node.is_found) else {
+            return;
+        };
+
+        node.contact = contact.clone();
+        node.is_found = true;
+        node.is_late = false;
+        for placed in &mut self.records {
+            placed.replicas.set_verified(contact);
+        }
+    }
+
+    pub(super) fn on_late(&mut self, id: NodeId) {
+        if let Some(node) = self.position(id) {
+            self.nodes[node].is_late = true;
+        }
+    }
+
+    /// Whether some nodes still lack their records, and all these nodes are late.
+    pub(super) fn waits_only_for_late_nodes(&self) -> bool {
+        let is_busy = |node: &&Recipient<A>| {
+            !node.has_failed && (node.sent.is_some() || !node.waiting.is_empty())
+        };
+        let mut busy = self.nodes.iter().filter(is_busy).peekable();
+        busy.peek().is_some() && busy.all(|node| node.is_late)
     }
 
     /// Whether there is no node to store records at.
@@ -313,10 +360,11 @@ impl<A: Address> RegionPlacement<A> {
             self.give_up_extension(node, position);
         }
         let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
-        let is_ready = |node: &&mut Recipient<A>| !node.has_failed && node.sent.is_none();
+        let is_ready =
+            |node: &&mut Recipient<A>| node.is_found && !node.has_failed && node.sent.is_none();
         self.nodes.iter_mut().filter(is_ready).find_map(|node| {
             let request = match node.next_offer(&mut self.records) {
-                None if may_store => node.next_store(&mut self.records),
+                None if may_store => node.next_store(&mut self.records, self.is_blind),
                 offer => offer,
             }?;
             Some((node.contact.clone(), request))
@@ -386,6 +434,7 @@ impl<A: Address> RegionPlacement<A> {
         };
         let sent = self.nodes[node].sent.take();
         self.nodes[node].has_answered = true;
+        self.nodes[node].is_late = false;
         for (index, verdict) in sent.into_iter().flatten().zip(verdicts) {
             let placed = self.records.get_mut(index);
             if placed.is_some_and(|placed| !placed.replicas.on_verdict(id, *verdict)) {

@@ -32,7 +32,7 @@ use crate::query::outcome::{self, Placement};
 use crate::query::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
 };
-use crate::quorum::Voters;
+use crate::quorum::{Voters, Wait};
 use crate::record::Slot;
 use crate::replication::summary::Prefix;
 use crate::{
@@ -56,11 +56,32 @@ const MAX_PAGE_BYTES: usize = 1 << 20;
 /// nodes.
 const MAX_PAGES: usize = 16;
 
+/// The options that all records of a bulk write share; see [`Write`](crate::operation::Write).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BulkWrite {
+    pub(crate) republish: bool,
+    pub(crate) wait: Wait,
+    pub(crate) is_blind: bool,
+}
+
+impl BulkWrite {
+    /// An unconditional write that waits for all holders.
+    pub(crate) const fn to_all(republish: bool) -> Self {
+        Self {
+            republish,
+            wait: Wait::All,
+            is_blind: false,
+        }
+    }
+}
+
 /// Many records on the way to their holders.
 #[derive(Debug)]
 pub(crate) struct Publish<A> {
     pub(crate) voters: Voters,
     origin: Origin,
+    /// When the application gets its result.
+    wait: Wait,
     /// The current region.
     region: Prefix,
     state: State,
@@ -139,15 +160,18 @@ impl<A: Address> Publish<A> {
     pub(crate) fn for_application(
         region: Prefix,
         records: impl Iterator<Item = Payload>,
-        republish: bool,
+        write: BulkWrite,
         policy: PlacementPolicy,
     ) -> Self {
+        let republish = write.republish;
         let state = if republish {
             State::Leasing
         } else {
             State::LookingUp
         };
         let mut task = Self::new(Origin::Application { republish }, region, state, policy);
+        task.wait = write.wait;
+        task.placement.is_blind = write.is_blind;
         records.for_each(|payload| task.placement.add(payload));
         task
     }
@@ -178,6 +202,7 @@ impl<A: Address> Publish<A> {
         Self {
             voters: Voters::new(policy.kind, policy.k),
             origin,
+            wait: Wait::All,
             region,
             state,
             placement: RegionPlacement::new(policy),
@@ -210,13 +235,44 @@ impl<A: Address> Publish<A> {
         }
     }
 
+    /// Whether each record has its quorum, and only late nodes are left. Waiting for the other
+    /// nodes costs little, and keeps a bulk load from outrunning them.
+    pub(crate) fn is_decided(&self, lookup: &Lookup<A>) -> bool {
+        if self.wait == Wait::All
+            || self.state != State::Sending
+            || !self.placement.waits_only_for_late_nodes()
+        {
+            return false;
+        }
+
+        self.placement
+            .records
+            .iter()
+            .all(|placed| match placed.progress {
+                Progress::Unassigned => false,
+                Progress::NeedsLookup => true,
+                Progress::Assigned | Progress::Written => {
+                    let tally = placed
+                        .replicas
+                        .tally(&self.voters, Some(lookup), false, |_| true);
+                    self.wait.is_met(&tally, self.placement.is_blind)
+                }
+            })
+    }
+
+    /// Whether the records can be sent while the lookup still waits for late nodes. These stay
+    /// holders until they fail, so the quorums are the same.
+    fn may_begin_early(&self, lookup: &Lookup<A>) -> bool {
+        self.wait != Wait::All && lookup.is_settled() && lookup.has_mostly_answers()
+    }
+
     /// Writes some records to the local store, with their next due time.
     fn store(&mut self, indexes: Vec<usize>, when: NextRepublish) -> QueryAction<A> {
         let records = &self.placement.records;
         let payloads = indexes.iter().map(|&index| &records[index].payload);
         let entries: Vec<_> = payloads
             .clone()
-            .filter_map(|payload| Some(payload.record()?.clone().into()))
+            .filter_map(|payload| payload.entry(self.placement.is_blind))
             .collect();
         let values = payloads
             .map(|payload| (payload.key(), payload.expiry()))
@@ -258,7 +314,11 @@ impl<A: Address> Publish<A> {
             return None;
         }
         let records = self.placement.records.iter().enumerate();
-        let settled = records.filter(|(_, placed)| placed.is_settled() && self.must_write(placed));
+        // A local replica that is not a lease has no due time, and may be needed for the quorum.
+        let is_urgent = self.wait != Wait::All
+            && matches!(self.origin, Origin::Application { republish: false });
+        let settled = records
+            .filter(|(_, placed)| (is_urgent || placed.is_settled()) && self.must_write(placed));
         let batch_of = |placed: &PlacedRecord<A>| {
             (
                 self.next_republish(placed),
@@ -428,8 +488,8 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     };
                     match lookup.next() {
                         Step::Ask(contact) => return QueryAction::find_node(contact, lookup),
-                        Step::Wait => return QueryAction::Wait,
-                        Step::Done => self.placement.begin(lookup, self.region),
+                        Step::Wait if !self.may_begin_early(lookup) => return QueryAction::Wait,
+                        Step::Wait | Step::Done => self.placement.begin(lookup, self.region),
                     }
                     self.state = match self.origin {
                         Origin::Application { .. } => State::Sending,
@@ -500,12 +560,19 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 self.placement.on_verdicts(from.id, &verdicts);
                 Ok(Vec::new().into())
             }
-            other => LookupUpdate::from_nodes(other),
+            other => {
+                self.placement.on_found(from);
+                LookupUpdate::from_nodes(other)
+            }
         }
     }
 
     fn voters(&mut self) -> Option<&mut Voters> {
         Some(&mut self.voters)
+    }
+
+    fn on_late(&mut self, id: NodeId) {
+        self.placement.on_late(id);
     }
 
     /// The peer gets no further records.
@@ -539,7 +606,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 && verdict.needs_other_holder()
             {
                 self.placement.assign_to_next(index);
-            } else if placed.progress == Progress::Assigned {
+            } else if placed.is_settled() {
                 placed.progress = Progress::Written;
             }
         }
@@ -568,7 +635,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let placement = |placed: &PlacedRecord<A>| Placement {
             stored: placed
                 .replicas
-                .outcome(republish, &self.voters, lookup, true),
+                .outcome(republish, &self.voters, lookup, end.has_ended),
             needs_lookup: matches!(
                 placed.progress,
                 Progress::Unassigned | Progress::NeedsLookup

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use super::PlacementPolicy;
 use crate::driver::input::{Leased, UnreadValue};
 use crate::lookup::Lookup;
-use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered};
+use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered, StoreEntry};
 use crate::query::outcome;
 use crate::query::task::NextRepublish;
 use crate::quorum::{Reason, Tally, Vote, Voters, write_quorum};
@@ -96,6 +96,16 @@ impl Payload {
             Self::Record(record) => record.as_bytes().len(),
             Self::Unread(value) => value.length,
             Self::Extension { .. } => MAX_RECORD,
+        }
+    }
+
+    /// Its entry in a STORE; `None` without its bytes.
+    pub(crate) fn entry(&self, is_blind: bool) -> Option<StoreEntry> {
+        let record = self.record()?.clone();
+        if is_blind {
+            Some(StoreEntry::blind(record))
+        } else {
+            Some(record.into())
         }
     }
 
@@ -350,6 +360,11 @@ impl<A: Address> Replicas<A> {
             .filter(|(_, verdict)| !verdict.is_acknowledgement());
         outcome::Stored {
             holders: self.holders().cloned().collect(),
+            unchecked: self
+                .verdicts()
+                .filter(|(_, verdict)| *verdict == Verdict::Unchecked)
+                .count(),
+            is_contested: false,
             local: self.has_local_replica(),
             local_refusal: self.local_refusal(),
             leased: self.local_verdict.filter(|_| republish),

@@ -20,7 +20,7 @@ const FOUND_DIGEST: u8 = 1;
 /// Smallest size of an encoded verdict.
 const SMALLEST_VERDICT: usize = 2;
 
-/// Writes a code and a detail: the current version, the reason of a refusal, or zero. All verdicts
+/// Writes a code and a detail: a version, an expiry, the reason of a refusal, or zero. All verdicts
 /// have both fields, so that unknown ones can be skipped.
 fn write_verdict(body: &mut BodyWriter, verdict: &Verdict) -> Result<(), EncodeError> {
     body.value::<(u8, u64)>(&match *verdict {
@@ -37,6 +37,8 @@ fn write_verdict(body: &mut BodyWriter, verdict: &Verdict) -> Result<(), EncodeE
         Verdict::StoresNothing => (9, 0),
         Verdict::Wanted => (10, 0),
         Verdict::KeyFull => (11, 0),
+        Verdict::Outlived { expiry } => (12, expiry.as_secs()),
+        Verdict::Unchecked => (13, 0),
     })
 }
 
@@ -53,6 +55,10 @@ fn read_verdict(body: &mut BodyReader<'_>) -> Result<Verdict, DecodeError> {
         (9, _) => Verdict::StoresNothing,
         (10, _) => Verdict::Wanted,
         (11, _) => Verdict::KeyFull,
+        (12, expiry) => Verdict::Outlived {
+            expiry: UnixTime::from_secs(expiry),
+        },
+        (13, _) => Verdict::Unchecked,
         // Also for the verdicts of later versions: it acknowledges nothing.
         _ => Verdict::Failed,
     })

@@ -2,18 +2,23 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use kad_core::Contact;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::MemoryReply;
 use crate::access_link::{AccessLink, Queues};
 use crate::{Inbound, TransportStats};
 
-/// Peers that count as connected, as many as in the pool of a real transport. When full, the oldest
-/// one is dropped.
+/// Peers that count as connected, as many as in the pool of a real transport. When full, the least
+/// recently used connection is dropped.
 const MAX_CONNECTIONS: usize = 128;
+
+/// The time after which an unused connection needs a new handshake, as with QUIC by default.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Whether a node can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +42,8 @@ pub(super) struct Host {
 
 #[derive(Debug, Default)]
 struct Connections {
-    connected: VecDeque<u64>,
+    /// The number of each peer and the last use of its connection, the oldest first.
+    connected: VecDeque<(u64, Instant)>,
     stats: TransportStats,
 }
 
@@ -92,17 +98,17 @@ impl Host {
             .await;
     }
 
-    /// Records a connection to the node with this number. Returns whether it is new.
+    /// Records the use of a connection to the node with this number. Returns whether it is new.
     pub(super) fn add_connection(&self, number: u64) -> bool {
+        let is_new = !self.is_connected_to(number);
+        let now = Instant::now();
         let connected = &mut self.connections.lock().connected;
-        if connected.contains(&number) {
-            return false;
-        }
+        connected.retain(|&(other, _)| other != number);
         if connected.len() >= MAX_CONNECTIONS {
             connected.pop_front();
         }
-        connected.push_back(number);
-        true
+        connected.push_back((number, now));
+        is_new
     }
 
     pub(super) fn link(&self) -> AccessLink {
@@ -111,7 +117,9 @@ impl Host {
 
     /// Whether the node with this number counts as connected.
     pub(super) fn is_connected_to(&self, number: u64) -> bool {
-        self.connections.lock().connected.contains(&number)
+        let connected = &self.connections.lock().connected;
+        let found = connected.iter().rfind(|&&(other, _)| other == number);
+        found.is_some_and(|(_, used)| used.elapsed() < IDLE_TIMEOUT)
     }
 
     pub(super) fn count(&self, update: impl FnOnce(&mut TransportStats)) {
@@ -120,8 +128,12 @@ impl Host {
 
     pub(super) fn stats(&self) -> TransportStats {
         let connections = self.connections.lock();
+        let open = connections
+            .connected
+            .iter()
+            .filter(|(_, used)| used.elapsed() < IDLE_TIMEOUT);
         TransportStats {
-            connections: connections.connected.len() as u64,
+            connections: open.count() as u64,
             ..connections.stats
         }
     }

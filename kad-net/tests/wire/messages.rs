@@ -287,6 +287,10 @@ fn verdict() -> impl Strategy<Value = Verdict> {
         Just(Verdict::Unchanged),
         any::<u64>().prop_map(|current| Verdict::Stale { current }),
         any::<u64>().prop_map(|current| Verdict::Conflict { current }),
+        any::<u64>().prop_map(|expiry| Verdict::Outlived {
+            expiry: kad_core::UnixTime::from_secs(expiry)
+        }),
+        Just(Verdict::Unchecked),
         Just(Verdict::Full),
         Just(Verdict::KeyFull),
         Just(Verdict::Wanted),

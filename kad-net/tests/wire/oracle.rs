@@ -140,6 +140,8 @@ fn verdict(verdict: &Verdict) -> (u8, u64) {
         Verdict::StoresNothing => (9, 0),
         Verdict::Wanted => (10, 0),
         Verdict::KeyFull => (11, 0),
+        Verdict::Outlived { expiry } => (12, expiry.as_secs()),
+        Verdict::Unchecked => (13, 0),
         _ => (6, 0),
     }
 }

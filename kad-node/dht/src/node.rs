@@ -51,6 +51,7 @@ pub(crate) use self::connect::PeerConnector;
 pub use self::connect::{ConnectError, Destination};
 pub use self::diagnostics::Diagnostics;
 pub use self::extend_ttl::Extended;
+use self::external_address::ObservedAddresses;
 pub use self::health::{ApplicationProblem, Health, HealthProblem, HealthState};
 pub(super) use self::hooks::Applications;
 pub use self::leave::{Cluster, ForgetError, LeaveError, LeaveProgress};
@@ -129,6 +130,8 @@ pub(super) struct Inner {
     pub(super) addresses: Arc<AddressFilter>,
     /// The external address that the user has given.
     pub(super) external_address: Option<SocketAddr>,
+    /// The addresses at which contacts have last seen this node.
+    pub(super) observed: ObservedAddresses,
     pub(super) network_kind: NetworkKind,
     pub(super) is_standalone: bool,
     /// Whether the transport keeps a path to each node of a closed network.

@@ -81,7 +81,7 @@ class Written:
     """The key of a pair, or the name of a record as other nodes write it."""
     version: int
     previous: int | None
-    """The version of the value that a pair or a record had before."""
+    """The version that a signed record or a deleted pair had before. The put of a pair always has None."""
     superseded: bool
     """Whether a concurrent write of the pair has replaced this version already."""
     replicas: int

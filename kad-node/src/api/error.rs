@@ -171,11 +171,16 @@ impl From<NodeError> for Problem {
                     && shortfall
                         .cause
                         .is_some_and(|cause| cause.kind == kad_core::Kind::Immutable);
-                if shortfall.received > 0 && !reads_file {
-                    hint = format!(
-                        "{hint}; or accept fewer nodes with --quorum {}",
-                        shortfall.received
-                    );
+                // The put of a pair that has reached no peer has not written the local replica either.
+                let skips_local = !shortfall.is_read
+                    && shortfall.cause.is_some_and(|cause| {
+                        cause.kind == kad_core::Kind::KeyValue
+                            && cause.reason == Reason::Unreachable
+                            && cause.is_unanimous
+                    });
+                let attainable = shortfall.received.max(usize::from(skips_local));
+                if attainable > 0 && !reads_file {
+                    hint = format!("{hint}; or accept fewer nodes with --quorum {attainable}");
                 }
 
                 let made = |&count: &ReplicaCount| Replicas {

@@ -64,7 +64,7 @@ fn a_write_that_takes_longer_than_its_ttl_says_so() {
     let frozen = Daemon::with_data(&root.path().join("frozen"), Some(&holder));
     frozen.run(&["put", "city", "Paris"]).text();
     frozen.signal(Signal::SIGSTOP);
-    let written = writer.run(&["put", "city", "Rome", "--ttl=1s"]);
+    let written = writer.run(&["put", "city", "Rome", "--ttl=1s", "--wait-for-all"]);
     assert!(
         written.stderr.contains("give a longer --ttl"),
         "{written:?}"

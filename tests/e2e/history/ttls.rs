@@ -12,7 +12,9 @@ use kad_node::{Change, Node, NodeError};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::history::check::{Action, Guarantee, History, Version, WriteResult, check, tally};
+use crate::history::check::{
+    Action, Guarantee, History, Operation, Version, WriteResult, check, tally,
+};
 
 const NODES: usize = 12;
 const ROUNDS: usize = 16;
@@ -150,6 +152,32 @@ impl World {
     }
 }
 
+/// The put of a pair that meets a concurrent write sends its value again, and reports only its last
+/// version. Returns the earlier versions that readers have seen while such a put was running.
+fn first_attempts(history: &[Operation]) -> Vec<Operation> {
+    let attempt_seen_by = |read: &Operation| {
+        let Action::Read { found: Some(found) } = &read.action else {
+            return None;
+        };
+        let put = history.iter().find(|put| {
+            let Action::Write { version, .. } = &put.action else {
+                return false;
+            };
+            version.value == found.value && version.number > found.number && read.began < put.ended
+        })?;
+        let action = Action::Write {
+            version: found.clone(),
+            expected: None,
+            result: WriteResult::Unknown,
+        };
+        Some(Operation {
+            action,
+            ..put.clone()
+        })
+    };
+    history.iter().filter_map(attempt_seen_by).collect()
+}
+
 fn run(subject: Subject, seed: u64) {
     testing::run(seed, async |network| {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -193,7 +221,10 @@ fn run(subject: Subject, seed: u64) {
         network.sleep(2 * LONGEST).await;
         let quiescent_from = world.history.now();
         join_all((0..NODES).map(|index| world.read(index).map(drop))).await;
-        let history = world.history.operations();
+        let mut history = world.history.operations();
+        if subject == Subject::Pair {
+            history.extend(first_attempts(&history));
+        }
         let violations = check(&history, Guarantee::Unchanged, quiescent_from);
         let tally = tally(&history);
         assert_eq!(violations, [], "{subject:?}, seed {seed}: {tally:?}");

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kad_core::Verdict;
-use kad_core::protocol::{Coverage, Found, Rejection, Request, Response};
+use kad_core::protocol::{Coverage, Found, Rejection, Request, Response, Want};
 use kad_core::record::next_key_value;
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};
@@ -39,7 +39,7 @@ fn cluster() -> Builder {
 }
 
 /// Starts nodes, and lets them finish their first repair.
-async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {
+pub(super) async fn start(network: &Network, count: usize, builder: Builder) -> Vec<Node> {
     network.set_latency(LATENCY..=LATENCY);
     let nodes = network.start_many(count, builder).await.unwrap();
     network.sleep(MINUTE).await;
@@ -630,8 +630,14 @@ async fn hostile_ids(
                         let is_wanted = |record: &Record| {
                             (record.key(), record.kind()) == (query.key, query.kind)
                         };
-                        let found =
-                            Vec::from_iter(record.clone().filter(is_wanted).map(Found::Record));
+                        let in_form = |record: Record| match query.want {
+                            Want::Digest => Found::Digest {
+                                version: record.version(),
+                                digest: record.digest(),
+                            },
+                            Want::Record | Want::Replica => Found::Record(record),
+                        };
+                        let found = Vec::from_iter(record.clone().filter(is_wanted).map(in_form));
                         Response::Values {
                             found,
                             next: None,
@@ -693,6 +699,10 @@ fn attack_by_votes(sizes: &[(usize, u16)]) {
         Verdict::Stored,
         Verdict::RateLimited,
         Verdict::Stale { current: u64::MAX },
+        Verdict::Outlived {
+            expiry: kad_node::UnixTime::from_secs(u64::MAX),
+        },
+        Verdict::Unchecked,
         Verdict::Refused(RecordError::Denied),
         Verdict::Refused(RecordError::UnknownKind),
     ];

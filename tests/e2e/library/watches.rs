@@ -74,6 +74,9 @@ fn a_change_arrives_without_a_read_and_while_two_of_three_holders_are_dead() {
         let watcher = network.start(client()).await.unwrap();
         let mut watch = watcher.signed().watch_by_key(key(0));
         assert_eq!(next(&mut watch).await.version().unwrap(), version);
+
+        // The first value arrives before the watch has subscribed, and has read from all holders.
+        network.sleep(Duration::from_secs(1)).await;
         let (reads, counted) = watch::channel(0);
         watcher
             .diagnostics()

@@ -80,7 +80,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/13/" + self.digest[:8].hex()
+        return "nkad/14/" + self.digest[:8].hex()
 
 
 class Identity:

@@ -379,6 +379,8 @@ class Verdict(IntEnum):
     STORES_NOTHING = 9
     WANTED = 10
     KEY_FULL = 11
+    OUTLIVED = 12
+    UNCHECKED = 13
 
 
 class Reason(IntEnum):

@@ -101,7 +101,9 @@ pub fn store_in_bulk(
     for batch in records.chunks(MAX_BULK) {
         let command = Command::PutMany {
             drafts: batch.iter().cloned().map(Draft::Record).collect(),
-            options: PutOptions::default().republish(republish),
+            options: PutOptions::default()
+                .republish(republish)
+                .wait_for_all(true),
             writer: world.writer(),
         };
         match world.ask(node, command).0 {

@@ -3,12 +3,18 @@
 //! A read asks for ever weaker evidence. It ends early with a quorum of holders that have sent
 //! records. Otherwise it asks the k closest nodes, and ends with a quorum of reliable answers.
 //! Otherwise it asks the next nodes, and only then counts the answers of full and of joining nodes.
+//!
+//! A read does not wait for late nodes if they are too few to hide a successful write.
 
 use super::{FindValueTask, peer_id};
 use crate::lookup::Lookup;
 use crate::protocol::message::Coverage;
-use crate::quorum::{Reason, Shortfall, Tally, Vote};
-use crate::{Address, NodeId, Read};
+use crate::quorum::{Reason, Shortfall, Tally, Vote, majority, read_quorum};
+use crate::replication::holders;
+use crate::{Address, Kind, NodeId, Read};
+
+/// Requests that a read sends beyond its quorum, so that slow and dead holders rarely delay it.
+const SPARE_REQUESTS: usize = 2;
 
 /// The answers that a tally accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +36,98 @@ impl<A: Address> FindValueTask<A> {
         let tally = self.tally(lookup, Evidence::Records);
         let is_safe = !tally.may_be_dominated() || self.policy.quorum == Some(1);
         is_safe && tally.check_read(self.policy.quorum).is_ok()
+    }
+
+    /// Whether the requests in flight are likely to complete the quorum.
+    pub(super) fn has_asked_enough(&self, lookup: &Lookup<A>) -> bool {
+        if self.read != Read::Quorum || self.has_overflow() || self.defence.is_probing() {
+            return false;
+        }
+        let pending = lookup.pending_among_closest();
+        let claims = self.digests.timely_claims();
+        let claims = claims.filter(|&peer| lookup.is_among_closest(peer)).count();
+
+        // This saves the tally for most requests of the first round.
+        let quorum = self
+            .policy
+            .quorum
+            .unwrap_or_else(|| read_quorum(self.policy.k));
+        if pending + claims == 0 || pending + claims + self.holders.len() < quorum {
+            return false;
+        }
+
+        let tally = self.tally(lookup, Evidence::Records);
+        let Err(shortfall) = tally.check_read(self.policy.quorum) else {
+            return false;
+        };
+        // A read that needs a majority of all nodes has to expect that all other nodes are down.
+        if tally.may_be_dominated() || shortfall.needed > quorum.max(1) {
+            return false;
+        }
+        let missing = (shortfall.needed - shortfall.received).saturating_sub(claims);
+        missing == 0 || pending >= missing.saturating_add(SPARE_REQUESTS)
+    }
+
+    /// Whether nodes that should hold the key have answered, and no node has any record.
+    pub(super) fn seems_absent(&self, lookup: &Lookup<A>) -> bool {
+        // Most of the k closest nodes lack a chunk, and a large value must not arrive twice.
+        let may_look_further = !matches!(self.read, Read::Large | Read::CountReplicas)
+            && self.policy.operation.is_some()
+            && !self.defence.is_probing();
+        if !may_look_further
+            || !self.holders.is_empty()
+            || self.digests.timely_claims().next().is_some()
+        {
+            return false;
+        }
+
+        // A single node may have missed a write, or may just not be among the closest.
+        let near = self
+            .answers
+            .keys()
+            .filter(|&&peer| lookup.is_within_result_radius(peer) && lookup.is_among_closest(peer));
+        near.count() > 1
+    }
+
+    /// Whether each of the k closest nodes has answered or is late, the answers are a quorum, and
+    /// the silent nodes are fewer than the majority that a successful write has reached.
+    pub(super) fn can_do_without_late_peers(&self, lookup: &Lookup<A>) -> bool {
+        let lacks_records = self.is_partial
+            || !self.unfinished.is_empty()
+            || self.digests.timely_claims().next().is_some();
+        // The writes of immutable values and of announcements do not count late holders, so the
+        // quorums need not overlap. Any node may then have the only record.
+        let needs_all = match self.read {
+            Read::First | Read::Large | Read::All | Read::CountReplicas => true,
+            Read::Quorum | Read::AtLeast(_) | Read::Providers(_) => {
+                matches!(self.request.kind, Kind::Immutable | Kind::Provider)
+                    && self.holders.is_empty()
+            }
+        };
+        if needs_all
+            || self.defence.is_probing()
+            || lacks_records
+            || !lookup.is_settled()
+            || !self.is_widened
+                && lookup.may_hide_nodes()
+                && self.defence.has_clustered_results(lookup)
+        {
+            return false;
+        }
+
+        // If the first k nodes have refused a record, later nodes hold it.
+        let k = self.policy.k;
+        let reach = if self.holders.is_empty() {
+            holders::reach(k)
+        } else {
+            k
+        };
+        let silent = lookup.unanswered(reach) + self.failed.len() + self.digests.claims();
+
+        let tally = self.tally(lookup, Evidence::Reliable);
+        !tally.may_be_dominated()
+            && tally.check_read(self.policy.quorum).is_ok()
+            && silent < majority(tally.replication_factor())
     }
 
     pub(super) fn has_reliable_quorum(&self, lookup: &Lookup<A>) -> bool {
@@ -98,6 +196,8 @@ impl<A: Address> FindValueTask<A> {
             Coverage::Postponed if !is_list => return Vote::No(Reason::Undecided),
             // The result of a list says that it is not complete.
             Coverage::Partial | Coverage::Postponed => is_list,
+            // A joining node accepts any version, also the blind write that this read checks.
+            Coverage::Joining if matches!(self.read, Read::AtLeast(_)) => false,
             Coverage::Joining => has_records && !is_list,
             Coverage::Full => true,
         };

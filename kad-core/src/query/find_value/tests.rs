@@ -63,14 +63,13 @@ fn a_count_of_replicas_accepts_no_records() {
         after: None,
         want: Want::Digest,
     };
-    let mut task = client_read::<u32>(
+    let task = client_read::<u32>(
         request,
         Read::CountReplicas,
         SybilDefence::new(request.key, 20, None),
     );
-    let contact = Contact::new(NodeId::default(), 0);
     assert_eq!(
-        task.on_values(Some(&contact), vec![Found::Record(record.clone())], None),
+        task.check(&[Found::Record(record.clone())]),
         Err(InvalidResponse)
     );
     let other = FindValue {
@@ -78,11 +77,8 @@ fn a_count_of_replicas_accepts_no_records() {
         want: Want::Record,
         ..request
     };
-    let mut task = client_read::<u32>(other, Read::First, SybilDefence::new(other.key, 20, None));
-    assert_eq!(
-        task.on_values(Some(&contact), vec![Found::Record(record)], None),
-        Err(InvalidResponse)
-    );
+    let task = client_read::<u32>(other, Read::First, SybilDefence::new(other.key, 20, None));
+    assert_eq!(task.check(&[Found::Record(record)]), Err(InvalidResponse));
 }
 
 /// Providers of one key, in the order of their ids.
@@ -138,7 +134,7 @@ fn read(
     loop {
         pages += 1;
         let (found, next) = page(&asked);
-        task.on_values(Some(&holder), found, next).unwrap();
+        task.on_values(Some(&holder), found, next);
         let Some((_, next)) = task.pages.last() else {
             return (task.versions.records().cloned().collect(), pages);
         };
@@ -269,16 +265,16 @@ fn endless_pages_from_one_holder_do_not_starve_other_holders() {
     );
     let [liar, holder] = [8, 9].map(|n| Contact::new(NodeId::from_limbs([n; 4]), 0));
     let next = |n: usize| Some(Subkey::from_limbs([n as u64, 0, 0, 0]));
-    task.on_values(Some(&liar), Vec::new(), next(1)).unwrap();
+    task.on_values(Some(&liar), Vec::new(), next(1));
     for n in 2..100 {
         let Some((liar, page)) = task.pages.pop() else {
             break;
         };
         task.reading.push((liar.id, page));
-        task.on_values(Some(&liar), Vec::new(), next(n)).unwrap();
+        task.on_values(Some(&liar), Vec::new(), next(n));
     }
     let (found, next) = honest(&records, &request, 10);
-    task.on_values(Some(&holder), found, next).unwrap();
+    task.on_values(Some(&holder), found, next);
     let pages: Vec<_> = task.pages.iter().map(|(from, _)| from.id).collect();
     assert_eq!(pages, [holder.id]);
 }

@@ -90,6 +90,13 @@ impl Versions {
         }
     }
 
+    /// A holder has sent the digest of an older version of the only record.
+    pub(super) fn add_outdated(&mut self, holder: Option<usize>) {
+        if let Some(newest) = self.newest.values_mut().next() {
+            newest.stale.0 |= HolderSet::of(holder).0;
+        }
+    }
+
     /// The newest versions in the order of the pages.
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
         self.newest.values().map(|newest| &newest.record)

@@ -201,6 +201,16 @@ impl TimeoutEstimator {
         }
     }
 
+    /// How long a live peer may be silent because it is busy: half a second by default, and longer
+    /// after slow responses.
+    pub(crate) fn longest_pause(&self, config: &RequestTimeouts, now: Instant) -> Duration {
+        let under_load = self
+            .peak(now)
+            .saturating_mul(8)
+            .min(self.failure_timeout(config));
+        under_load.max(config.store_floor / 8)
+    }
+
     fn peak(&self, now: Instant) -> Duration {
         let (excess, until) = self.peak;
         if now < until { excess } else { Duration::ZERO }
@@ -287,8 +297,7 @@ impl TimeoutEstimator {
             // A PING follows another late response, so that half of the usual time is enough. No
             // query waits for it, so it is never abandoned before it fails.
             RequestKind::Ping => {
-                let under_load = self.peak(now).saturating_mul(8).min(failure_timeout);
-                let fail = abandon.max(config.store_floor / 8).max(under_load);
+                let fail = abandon.max(self.longest_pause(config, now));
                 Deadlines {
                     hedge: ping_hedge,
                     abandon: fail,

@@ -278,6 +278,7 @@ impl Builder {
 
             addresses,
             external_address: self.external_address,
+            observed: Default::default(),
             network_kind: config.network_kind,
             is_standalone: self.standalone_key.is_some(),
             is_linked: links_peers,

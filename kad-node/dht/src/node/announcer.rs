@@ -64,7 +64,10 @@ impl Node {
         let mut is_due = false;
         loop {
             if is_due {
+                self.inner.observed.clear();
                 sleep(backoff.next_delay()).await;
+                // The address may have changed once more.
+                self.inner.observed.clear();
                 match self.update_announcements().await {
                     Ok(()) => backoff.reset(),
                     Err(NodeError::Stopped) => return,

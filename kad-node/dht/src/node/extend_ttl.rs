@@ -6,7 +6,6 @@ use kad_core::record::ReplicaClass;
 use kad_core::replication::summary::Prefix;
 use kad_core::{Command, Key, QueryError, UnixTime, outcome};
 
-use super::many::PARALLEL_REGIONS;
 use super::{Node, PutOptions, ReplicaCount};
 use crate::NodeError;
 
@@ -18,6 +17,9 @@ pub struct Extended {
     /// Requests sent to other nodes, without those of failed queries.
     pub requests: u64,
 }
+
+/// Regions that are extended in parallel. Each has up to 2 k OFFERs in flight.
+const PARALLEL_REGIONS: usize = 4;
 
 impl Node {
     /// Extends the TTL of immutable values of one class. Holders that lack a value fetch it

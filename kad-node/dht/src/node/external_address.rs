@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_net::WireAddress as _;
 use kad_net::quic::NodeAddress;
-use tokio::time::timeout;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
 
 use super::Node;
 
@@ -17,6 +18,28 @@ const OBSERVERS: usize = 3;
 /// Timeout for their answers.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long their answers are used, unless the node notices a change of its address.
+const OBSERVATION_TTL: Duration = Duration::from_secs(60);
+
+/// The addresses that most observers have reported, and the time of their reports.
+#[derive(Default)]
+pub(crate) struct ObservedAddresses(Mutex<Option<(Vec<SocketAddr>, Instant)>>);
+
+impl ObservedAddresses {
+    fn get(&self) -> Option<Vec<SocketAddr>> {
+        let (addresses, observed) = self.0.lock().clone()?;
+        (observed.elapsed() < OBSERVATION_TTL).then_some(addresses)
+    }
+
+    fn set(&self, addresses: &[SocketAddr]) {
+        *self.0.lock() = Some((addresses.to_vec(), Instant::now()));
+    }
+
+    pub(super) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+}
+
 impl Node {
     /// The address that the user has given. Otherwise the addresses that most of the asked contacts
     /// see, and the listening addresses except loopback and wildcard ones. `None` if there are
@@ -25,20 +48,11 @@ impl Node {
         if let Some(given) = self.inner.external_address {
             return NodeAddress::new(&[given]);
         }
-        let contacts = self.peers().contacts().await.unwrap_or_default();
-        // Choose them from the whole table, so that no single part of the id space decides.
-        let step = contacts.len().div_ceil(OBSERVERS).max(1);
-        let asked = contacts.into_iter().step_by(step);
-        let pongs =
-            join_all(asked.map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))).await;
-        let count = pongs.len();
-        let answers: Vec<NodeAddress> = pongs
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|pong| pong.observed)
-            .collect();
-        let mut sockets = majority_addresses(&answers, count);
+
+        let mut sockets = match self.inner.observed.get() {
+            Some(sockets) => sockets,
+            None => self.ask_observers().await,
+        };
         let listening = self.inner.local.address.sockets().iter();
         for socket in
             listening.filter(|socket| !socket.ip().is_loopback() && !socket.ip().is_unspecified())
@@ -49,6 +63,39 @@ impl Node {
         }
         sockets.truncate(NodeAddress::MAX_SOCKETS);
         NodeAddress::new(&sockets)
+    }
+
+    /// Asks a few contacts for the address of this node, until the remaining answers cannot change
+    /// the majority.
+    async fn ask_observers(&self) -> Vec<SocketAddr> {
+        // Choose them from the whole table, so that no single part of the id space decides.
+        let contacts = self.peers().contacts().await.unwrap_or_default();
+        let step = contacts.len().div_ceil(OBSERVERS).max(1);
+        let observers = contacts.into_iter().step_by(step);
+        let mut pongs: FuturesUnordered<_> = observers
+            .map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))
+            .collect();
+
+        // A trusted peer that sees the listening address needs no second peer to agree.
+        let asked = pongs.len();
+        let listening = &self.inner.local.address;
+        let mut answers = Vec::new();
+        while let Some(pong) = pongs.next().await {
+            let Ok(Ok(pong)) = pong else { continue };
+            answers.push(pong.observed);
+
+            let sockets = match &answers[..] {
+                [only] if only == listening && self.network_kind().is_trusted() => {
+                    only.sockets().to_vec()
+                }
+                _ => majority_addresses(&answers, asked),
+            };
+            if !sockets.is_empty() {
+                self.inner.observed.set(&sockets);
+                return sockets;
+            }
+        }
+        Vec::new()
     }
 }
 

@@ -10,9 +10,13 @@ mod duplicates;
 mod reads;
 
 use futures::stream::{self, StreamExt as _};
+use kad_core::driver::MAX_BULK;
 use kad_core::operation::Draft;
 use kad_core::outcome::WrittenMany;
+use kad_core::protocol::MAX_RECORDS;
+use kad_core::replication::summary::MAX_PREFIX_BITS;
 use kad_core::{Command, Key, RecordError};
+use tokio::sync::Semaphore;
 
 use self::batches::batches;
 pub(super) use self::reads::ReadKind;
@@ -26,8 +30,15 @@ const MAX_BUFFERED: usize = 16_384;
 /// at most one record.
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
-/// Regions that are stored in parallel. Each has up to 2 k STOREs in flight.
-pub(super) const PARALLEL_REGIONS: usize = 4;
+/// Records get queries of their own if the node can run all these queries in this number of rounds.
+/// The lookup of a region saves requests, but takes as long as these rounds.
+const SINGLE_ROUNDS: usize = 2;
+
+/// Bytes of the records that a call has in flight. Each record counts with [`RECORD_OVERHEAD`].
+const MAX_BYTES_IN_FLIGHT: usize = 4 << 20;
+
+/// The bytes that stand for the signature checks and the index entries of one record.
+const RECORD_OVERHEAD: usize = 1024;
 
 /// Records that are hashed or checked between two yields to the runtime.
 const CREATED_PER_YIELD: u64 = 32;
@@ -183,8 +194,29 @@ impl Node {
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored>) + Send>,
     ) -> Result<(), NodeError> {
-        let mut writes = stream::iter(batches(items, self.region_bits().await?))
+        let parallel = self.inner.config.max_queries.max(1);
+        let region_bits = self.region_bits().await?;
+        let batches = if items.len() <= SINGLE_ROUNDS * parallel {
+            batches(items, MAX_PREFIX_BITS, MAX_BULK)
+        } else if region_bits == 0 {
+            // Each node gets each record, and a batch sends a node one STORE at a time.
+            batches(items, region_bits, MAX_RECORDS)
+        } else {
+            batches(items, region_bits, MAX_BULK)
+        };
+
+        let window = &Semaphore::new(MAX_BYTES_IN_FLIGHT);
+        let mut writes = stream::iter(batches)
             .map(|batch| async move {
+                let bytes: usize = batch
+                    .iter()
+                    .map(|item| item.bytes() + RECORD_OVERHEAD)
+                    .sum();
+                // The semaphore is never closed.
+                let _permit = window
+                    .acquire_many(bytes.min(MAX_BYTES_IN_FLIGHT) as u32)
+                    .await;
+
                 let command = Command::PutMany {
                     drafts: batch.iter().map(|item| item.draft.clone()).collect(),
                     options,
@@ -192,7 +224,7 @@ impl Node {
                 };
                 (batch, self.inner.engine.query(command).await)
             })
-            .buffer_unordered(PARALLEL_REGIONS);
+            .buffer_unordered(parallel);
 
         while let Some((batch, written)) = writes.next().await {
             let (

@@ -98,8 +98,9 @@ pub struct Stored {
     pub local: bool,
     /// The version; 0 for an immutable value.
     pub version: u64,
-    /// The version of the value that the write of a signed record or a key-value pair has replaced
-    /// or deleted; `None` if the writer has found no value, and for the other kinds.
+    /// The version of the value that the write of a signed record or the deletion of a key-value
+    /// pair has replaced; `None` if there was no value. Other writes do not read first, and always
+    /// have `None`.
     pub previous: Option<u64>,
     /// Whether a concurrent write has replaced this key-value pair already.
     pub is_superseded: bool,

@@ -1,13 +1,19 @@
 //! Passes writes to the state machine, which has all their steps (`kad_core::operation`).
 
+use std::time::Duration;
+
 use kad_core::operation::{Draft, PutOptions, Writer};
 use kad_core::record::MAX_RECORD;
-use kad_core::{Command, Event, Kademlia, Kind, QueryError, Record, UnixTime, Verdict};
+use kad_core::{Command, Kademlia, Kind, QueryError, Record, UnixTime, Verdict};
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use super::{Node, Stored};
 use crate::NodeError;
 use crate::engine::driver::DriverCommand;
+
+/// How often a shutdown checks for background writes. A bulk write ends without an event.
+const BACKGROUND_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Node {
     /// Writes one record.
@@ -71,22 +77,9 @@ impl Node {
 
     /// Waits until no acknowledged write sends replicas any more, or the node has stopped.
     pub(super) async fn background_writes_ended(&self) {
-        let mut events = self.events();
-        while let Ok(true) = self
-            .inner
-            .engine
-            .inspect(Kademlia::has_background_writes)
-            .await
-        {
-            loop {
-                let event = tokio::select! {
-                    event = events.recv() => event,
-                    () = self.stopped() => return,
-                };
-                if matches!(event, Ok(Event::Placed(_)) | Err(_)) {
-                    break;
-                }
-            }
+        let engine = &self.inner.engine;
+        while let Ok(true) = engine.inspect(Kademlia::has_background_writes).await {
+            sleep(BACKGROUND_CHECK_INTERVAL).await;
         }
     }
 

@@ -69,7 +69,7 @@ pub(crate) struct Written {
     pub(crate) name: Option<String>,
     /// The version.
     pub(crate) version: u64,
-    /// The version of the value that a pair or a record had before; null if it had none.
+    /// The version that a signed record or a deleted pair had before; null if it had no value.
     pub(crate) previous: Option<u64>,
     /// Whether a concurrent write of the pair has replaced this version already.
     pub(crate) superseded: bool,

@@ -1,6 +1,5 @@
 //! Grouping of records that are stored with one lookup.
 
-use kad_core::driver::MAX_BULK;
 use kad_core::replication::summary::Prefix;
 
 use super::Item;
@@ -11,7 +10,7 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Sorts records by key, and starts a new batch at each region boundary and where the limits of a
 /// query are reached.
-pub(super) fn batches(mut records: Vec<Item>, bits: u8) -> Vec<Vec<Item>> {
+pub(super) fn batches(mut records: Vec<Item>, bits: u8, max_records: usize) -> Vec<Vec<Item>> {
     records.sort_by_key(|record| record.key);
     let region = |record: &Item| Prefix::new(record.key.to_limbs()[0], bits);
     let mut batches: Vec<Vec<Item>> = Vec::new();
@@ -22,7 +21,7 @@ pub(super) fn batches(mut records: Vec<Item>, bits: u8) -> Vec<Vec<Item>> {
         match batches.last_mut() {
             Some(batch)
                 if current == Some(region(&record))
-                    && batch.len() < MAX_BULK
+                    && batch.len() < max_records
                     && bytes <= MAX_BATCH_BYTES =>
             {
                 batch.push(record);
@@ -39,6 +38,7 @@ pub(super) fn batches(mut records: Vec<Item>, bits: u8) -> Vec<Vec<Item>> {
 
 #[cfg(test)]
 mod tests {
+    use kad_core::driver::MAX_BULK;
     use kad_core::operation::Draft;
     use proptest::prelude::*;
 
@@ -62,7 +62,7 @@ mod tests {
             bits in 0_u8..7,
         ) {
             let records: Vec<_> = sizes.iter().zip(0..).map(|(size, number)| record(number, *size)).collect();
-            let cut = batches(records, bits);
+            let cut = batches(records, bits, MAX_BULK);
             let mut seen: Vec<u64> = cut.iter().flatten().map(|record| record.position).collect();
             seen.sort_unstable();
             prop_assert_eq!(seen, (0..sizes.len() as u64).collect::<Vec<_>>());

@@ -24,11 +24,12 @@ type Batch<'a> = BoxFuture<'a, Result<BatchReport, NodeError>>;
 
 type OnOutcome<'a, T> = Box<dyn FnMut(KeyOutcome<T>) + Send + 'a>;
 
-/// The write of many records of the [kind](super::kind) `K`, with far fewer requests than single
-/// writes take. It can be spawned unless its input or its callback borrows data.
+/// The write of many records of the [kind](super::kind) `K`, at least as fast as concurrent single
+/// writes. From about 500 records on, it also takes far fewer requests. It can be spawned unless
+/// its input or its callback borrows data.
 ///
 /// The failure of one record does not stop the write. At most 16,384 records or 32 MiB are taken
-/// from the input at a time, and all their holders are awaited.
+/// from the input at a time.
 ///
 /// # Errors
 /// The error of the first record that has failed, once all records were tried. With

@@ -47,6 +47,9 @@ impl Node {
     /// version if that is greater. Holders refuse a version that is more than ten minutes ahead of
     /// their clock. So once a hostile writer stops, the next write wins.
     ///
+    /// A put does not read first. If holders have a greater version, the put reads that version and
+    /// writes again, so it wins against each earlier write whatever the clocks.
+    ///
     /// If a concurrent write has won, this write succeeds as the earlier of the two, with
     /// [`Stored::is_superseded`](crate::Stored::is_superseded). Holders keep each version for the
     /// maximum TTL of the network, also after its own TTL, so that no earlier value returns.

@@ -102,7 +102,8 @@ impl<K> Put<K> {
 
     /// Takes a *lease* on the record: this node keeps a replica, and stores the record again before
     /// it expires, until the lease [is ended](crate::local_store::LocalStore::end_lease). A write
-    /// that fails adds no lease, and ends none.
+    /// that fails ends no lease. It adds a lease only for a pair that has reached the small side of
+    /// a partition, as that pair replaces its predecessor later.
     ///
     /// Each republication has the same TTL, for an immutable value at least 24 hours. So the record
     /// outlasts this node by half of its TTL or more. With a TTL below 10 s, the write fails with

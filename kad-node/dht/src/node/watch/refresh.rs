@@ -78,7 +78,8 @@ impl Refresher {
         loop {
             let events = self.node.events();
             let isolated = isolated(self.node.events());
-            let result = self.refresh().await;
+            let first_read = read_first(self.node.clone(), self.view.clone());
+            let (result, ()) = tokio::join!(self.refresh(), first_read);
             let refreshed = Instant::now();
             let mut pause = backoff.next_delay();
             let mut interval = IDLE_INTERVAL_PER_NODE * self.nodes.max(1) as u32;
@@ -211,12 +212,8 @@ impl Refresher {
             .map(NodeError::from);
 
         self.view.send_modify(|view| {
-            view.read = Some((found.holders.len(), stats));
             view.failure.clone_from(&failure);
-            view.is_complete = found.is_complete || !kind.has_subkeys();
-            for record in found.records.iter().chain(&found.withdrawals) {
-                view.merge(record, None, self.node.now());
-            }
+            view.on_read(&found, stats, self.node.now());
         });
         failure.map_or(Ok(()), Err)
     }
@@ -272,6 +269,28 @@ impl Refresher {
                 },
             }
         }
+    }
+}
+
+/// Reports the first value of a watch by an ordinary read, which does not wait for dead nodes as a
+/// refresh does. Failures are left to the refresh.
+async fn read_first(node: Node, view: watch::Sender<View>) {
+    let is_new = |view: &View| view.read.is_none() && view.failures == 0;
+    if !is_new(&view.borrow()) {
+        return;
+    }
+
+    let key = view.borrow().key;
+    let kind = view.borrow().kind;
+    let read = match kind {
+        Kind::Provider => Read::Providers(usize::MAX),
+        _ => Read::Quorum,
+    };
+    if let Ok((found, stats)) = node.find(key, kind, read, None).await
+        && found.is_confirmed()
+        && is_new(&view.borrow())
+    {
+        view.send_modify(|view| view.on_read(&found, stats, node.now()));
     }
 }
 

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::outcome::QueryStats;
+use kad_core::outcome::{Found, QueryStats};
 use kad_core::record::precedence;
 use kad_core::{Key, Kind, NodeId, Record, Subkey, UnixTime};
+use kad_net::quic::NodeAddress;
 
 use crate::NodeError;
 
@@ -60,6 +61,14 @@ impl View {
     /// In the order of their subkeys. Includes tombstones and expired records.
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values().map(|(record, _)| record)
+    }
+
+    pub(super) fn on_read(&mut self, found: &Found<NodeAddress>, stats: QueryStats, now: UnixTime) {
+        self.read = Some((found.holders.len(), stats));
+        self.is_complete = found.is_complete || !self.kind.has_subkeys();
+        for record in found.records.iter().chain(&found.withdrawals) {
+            self.merge(record, None, now);
+        }
     }
 
     /// Returns whether the view has changed.

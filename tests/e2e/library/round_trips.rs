@@ -1,0 +1,189 @@
+//! What operations wait for, send and verify. Virtual time makes these counts exact.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use kad_node::testing::{self, Network};
+use kad_node::{
+    Decision, Entry, Kind, ModePolicy, NetworkKind, Node, RecordOrigin, Validator, topic_key,
+};
+
+use super::operations::drivers::{KINDS, LATENCY, Read, Write, builder, get, put};
+use super::quorums::start;
+use crate::support::MINUTE;
+
+/// Fails if a call takes more than this number of round trips.
+async fn within<T>(
+    network: &Network,
+    round_trips: f64,
+    what: &str,
+    call: impl Future<Output = T>,
+) -> T {
+    let started = network.elapsed();
+    let result = call.await;
+    let taken = (network.elapsed() - started).div_duration_f64(2 * LATENCY);
+    assert!(taken <= round_trips, "{what}: {taken} round trips");
+    result
+}
+
+#[test]
+fn no_operation_waits_for_a_dead_minority_of_a_cluster() {
+    for size in [3, 9] {
+        testing::run(1, async |network| {
+            let nodes = start(&network, size, builder().network_kind(NetworkKind::Cluster)).await;
+            let node = &nodes[0];
+            network.set_clock_offset(&nodes[1], 300);
+            nodes[1].put("ahead", "old").await.unwrap();
+            for kind in KINDS {
+                put(node, Write::new(kind, "old")).await.unwrap();
+            }
+            network.sleep(MINUTE).await;
+            for dead in &nodes[size / 2 + 1..] {
+                network.crash(dead).await;
+            }
+
+            // All operations run concurrently, so no operation knows of the deaths.
+            let network = &network;
+            let each_kind = KINDS.map(async |kind| {
+                let what = kind.to_string();
+                let limit = if kind == Kind::Signed { 4.0 } else { 3.0 };
+                let (stored, found) = tokio::join!(
+                    within(network, limit, &what, put(node, Write::new(kind, "new"))),
+                    within(network, 3.0, &what, get(node, kind, "old")),
+                );
+                stored.unwrap();
+                assert_eq!(found, Ok(Read::confirmed("old")));
+            });
+            let mut watch = node.watch("old").unwrap();
+            let pairs = (0..600).map(|number| (number.to_string(), "value"));
+            let (_, missing, conflict, first, announced, bulk) = tokio::join!(
+                futures::future::join_all(each_kind),
+                within(network, 3.0, "missing", node.get("missing")),
+                within(network, 3.5, "conflict", node.put("ahead", "new")),
+                within(network, 3.0, "watch", watch.next()),
+                within(
+                    network,
+                    3.0,
+                    "announce",
+                    node.providers().announce(topic_key("a"))
+                ),
+                within(network, 4.0, "bulk", node.put_many(pairs)),
+            );
+            assert!(missing.unwrap().is_none());
+            conflict.and(announced).unwrap();
+            first.unwrap().unwrap();
+            bulk.unwrap();
+        });
+    }
+}
+
+/// Counts the records that reads of its node verify.
+#[derive(Clone, Default)]
+struct CountChecks(Arc<AtomicUsize>);
+
+impl Validator for CountChecks {
+    async fn validate(&self, _: &Entry, _: RecordOrigin) -> Decision {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Decision::Accept
+    }
+}
+
+#[test]
+fn a_read_receives_and_checks_a_large_value_once() {
+    testing::run(2, async |network| {
+        let nodes = start(&network, 24, builder()).await;
+        let checks = CountChecks::default();
+        let client = builder().mode(ModePolicy::Client).validator(checks.clone());
+        let reader = network.start(client).await.unwrap();
+
+        let large_answers = Arc::new(AtomicUsize::new(0));
+        let counter = large_answers.clone();
+        let address = network.address(&reader);
+        network.observe(move |_, delivery| {
+            if delivery.to == address && delivery.frame.len() > 60_000 {
+                counter.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+
+        let value = "x".repeat(60_000);
+        for kind in [KINDS[1], KINDS[2], KINDS[4]] {
+            let write = Write {
+                value: value.clone(),
+                ..Write::new(kind, "large")
+            };
+            put(&nodes[0], write).await.unwrap();
+            network.sleep(MINUTE).await;
+
+            let found = get(&reader, kind, "large").await;
+            network.sleep(MINUTE).await;
+            assert!(found == Ok(Read::confirmed(&value)), "{kind}");
+            assert_eq!(large_answers.swap(0, Ordering::Relaxed), 1, "{kind}");
+            assert_eq!(checks.0.swap(0, Ordering::Relaxed), 1, "{kind}");
+        }
+    });
+}
+
+#[test]
+fn a_repeated_operation_takes_one_round_trip() {
+    testing::run(3, async |network| {
+        let nodes = start(&network, 80, builder()).await;
+
+        // Directly after a network has grown, some puts take a second round.
+        network.sleep(20 * MINUTE).await;
+        for (number, node) in nodes.iter().enumerate().step_by(10) {
+            let key = number.to_string();
+            node.put(&key, "first").wait_for_all().await.unwrap();
+
+            within(&network, 1.2, "put", node.put(&key, "second"))
+                .await
+                .unwrap();
+            network.sleep(MINUTE / 60).await;
+
+            let requests = async || node.diagnostics().stats().await.unwrap().core.requests_sent;
+            let before = requests().await;
+            let pair = within(&network, 1.2, "get", node.get(&key))
+                .await
+                .unwrap()
+                .unwrap();
+            assert_eq!(pair.value, "second");
+            node.get(&key).quorum(1).await.unwrap().unwrap();
+
+            // The quorum and two spare requests, and one request for the first replica.
+            assert!(requests().await - before <= 8 + 1);
+        }
+    });
+}
+
+#[test]
+fn concurrent_puts_share_the_dial_of_a_holder_that_is_not_a_contact() {
+    testing::run(1, async |network| {
+        let nodes = start(&network, 60, builder()).await;
+        let pairs = (0..200).map(|number| (number.to_string(), "value"));
+        within(&network, 6.0, "puts", nodes[50].put_many(pairs))
+            .await
+            .unwrap();
+    });
+}
+
+#[test]
+fn a_read_finds_the_last_replica_of_a_pair() {
+    testing::run(4, async |network| {
+        let nodes = start(&network, 30, builder()).await;
+        let stored = nodes[0]
+            .put("key", "value")
+            .ttl(10 * MINUTE)
+            .wait_for_all()
+            .await
+            .unwrap();
+        let is_holder = |node: &&Node| stored.holders.iter().any(|holder| holder.id == node.id());
+        let (holders, others): (Vec<_>, Vec<_>) = nodes[1..].iter().partition(is_holder);
+
+        network.crash(&nodes[0]).await;
+        for holder in &holders[1..] {
+            network.crash(holder).await;
+        }
+        for pair in futures::future::join_all(others.iter().map(|node| node.get("key"))).await {
+            assert_eq!(pair.unwrap().unwrap().value, "value");
+        }
+    });
+}
