@@ -1,6 +1,6 @@
 /* A library for LD_PRELOAD that slows down the network and the disk of a process. Many kernels lack netem.
  *
- *     SEND_DELAY_MS   delays each UDP datagram that is sent with sendmsg, as quinn does
+ *     SEND_DELAY_MS   delays each UDP datagram that is sent with sendmsg, sendmmsg or sendto
  *     SYNC_DELAY_MS   prolongs each fsync and fdatasync
  */
 #define _GNU_SOURCE
@@ -112,6 +112,23 @@ ssize_t sendmsg(int socket, const struct msghdr *message, int flags) {
     }
     pthread_mutex_unlock(&lock);
     return message->msg_iov[0].iov_len;
+}
+
+int sendmmsg(int socket, struct mmsghdr *messages, unsigned count, int flags) {
+    for (unsigned sent = 0; sent < count; sent++) {
+        ssize_t size = sendmsg(socket, &messages[sent].msg_hdr, flags);
+        if (size < 0) {
+            return sent ? (int)sent : -1;
+        }
+        messages[sent].msg_len = size;
+    }
+    return count;
+}
+
+ssize_t sendto(int socket, const void *bytes, size_t size, int flags, const struct sockaddr *to, socklen_t to_size) {
+    struct iovec content = {(void *)bytes, size};
+    struct msghdr message = {.msg_name = (void *)to, .msg_namelen = to_size, .msg_iov = &content, .msg_iovlen = 1};
+    return sendmsg(socket, &message, flags);
 }
 
 int fsync(int file) {
