@@ -21,7 +21,7 @@ OPERATIONS = 1000
 # Time limit for one run of a program.
 RUN_SECONDS = 3600
 
-# Single runs of `small_values` differ by a factor of 2.
+# Single runs of a rate differ by a factor of 2.
 RUNS = 5
 
 # Nodes in the rows beside rust-libp2p with a round trip. With 300 nodes, rust-libp2p saturates two cores.
@@ -42,16 +42,43 @@ LOOKUPS_AFTER_SLOW_JOINS = 30
 
 def small_values(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 100
-    ours, theirs = [], []
-    for _ in range(RUNS):
-        ours.append(_scenario(testbed, options, "rates", nodes, "--ops", OPERATIONS))
-        theirs.append(_run(testbed, _peer(options, "libp2p-network"), "rates", nodes, OPERATIONS))
+    ours, theirs = _median_rates(testbed, options, "rates", nodes)
     table = Table(f"Values of 1 kB among {nodes:,} nodes on loopback", "rust-libp2p")
     for kind, target in (("lookups", 5.5), ("puts", 5), ("gets", 7)):
-        rates = [median(run[f"{kind}_per_second"] for run in runs) for runs in (ours, theirs)]
-        table.rate(f"{kind}/s", *rates, at_least=target)
-    table.cost("requests per get", median(run["requests_per_get"] for run in ours))
+        table.rate(f"{kind}/s", ours[f"{kind}_per_second"], theirs[f"{kind}_per_second"], at_least=target)
+    table.cost("requests per get", ours["requests_per_get"])
     return table
+
+
+def pair_rates(testbed: Testbed, options: Options) -> Table:
+    nodes = options.nodes or 100
+    ours, theirs = _median_rates(testbed, options, "pair-rates", nodes)
+    table = Table(f"Pairs of 1 kB among {nodes:,} nodes on loopback", "rust-libp2p")
+    for label, our_kind, their_kind, target in (
+        ("puts/s", "puts", "puts", 4),
+        ("gets/s of the newest value", "newest_gets", "newest_gets", None),
+        ("gets/s of the first replica", "first_gets", "first_gets", 3),
+        ("gets/s, our newest value beside their first replica", "newest_gets", "first_gets", 1),
+    ):
+        table.rate(label, ours[f"{our_kind}_per_second"], theirs[f"{their_kind}_per_second"], at_least=target)
+    table.cost("requests per put", ours["requests_per_put"])
+    table.cost("requests per get of the newest value", ours["requests_per_newest_get"])
+    table.cost("requests per get of the first replica", ours["requests_per_first_get"])
+    return table
+
+
+def _median_rates(testbed: Testbed, options: Options, scenario: str, nodes: int) -> tuple[dict, dict]:
+    """The median of each figure of Nautilus KAD and of rust-libp2p, from alternating runs."""
+    ours = []
+    theirs = []
+    for _ in range(RUNS):
+        ours.append(_scenario(testbed, options, scenario, nodes, "--ops", OPERATIONS))
+        theirs.append(_run(testbed, build_peer(options, "libp2p-network"), scenario, nodes, OPERATIONS))
+    return _medians(ours), _medians(theirs)
+
+
+def _medians(runs: list[dict]) -> dict:
+    return {name: median(run[name] for run in runs) for name in runs[0]}
 
 
 def internet_100ms(testbed: Testbed, options: Options) -> Table:
@@ -65,14 +92,14 @@ def internet_300ms(testbed: Testbed, options: Options) -> Table:
 def _internet(testbed: Testbed, options: Options, rtt: int) -> Table:
     nodes = options.nodes or INTERNET_NODES
     ours = _latencies(testbed, options, nodes, rtt, INTERNET_OPERATIONS)
-    peer = _peer(options, "libp2p-network")
+    peer = build_peer(options, "libp2p-network")
     theirs = _run(testbed, *testbed.with_delays(send_ms=rtt // 2), peer, "latencies", nodes, INTERNET_OPERATIONS)
     table = Table(f"{nodes:,} nodes with a round trip of {rtt} ms", "rust-libp2p")
     table.cost("join, median ms", ours["join_ms"], theirs["join_ms"])
-    _add_latencies(table, ("lookup", "put", "get", "pair_put", "pair_get"), ours, theirs)
+    _add_latencies(table, ours, theirs)
     # A failed operation of Nautilus KAD fails the row.
     failed = sum(count for key, count in theirs.items() if key.startswith("failed_"))
-    table.cost("failed or inexact operations with 15 % dead", 0, failed)
+    table.cost("failed or inexact lookups with 15 % dead", 0, failed)
     return table
 
 
@@ -80,23 +107,23 @@ def tail(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 800
     ours = _latencies(testbed, options, nodes, 100, TAIL_OPERATIONS)
     table = Table(f"{nodes:,} nodes with a round trip of 100 ms")
-    _add_latencies(table, ("lookup", "put", "get"), ours, {})
+    _add_latencies(table, ours, {})
     table.cost("lookup, p99 divided by the median", ours["lookup_p99_ms"] / ours["lookup_ms"], at_most=1.8)
     return table
 
 
-def _add_latencies(table: Table, kinds: tuple[str, ...], ours: dict, theirs: dict) -> None:
-    for suffix, state in (("", ""), ("_with_dead", " with 15 % dead")):
-        for kind in kinds:
-            for figure, label in (("ms", "median"), ("p99_ms", "p99")):
-                key = f"{kind}_{figure}{suffix}"
-                table.cost(f"{kind.replace('_', ' ')}{state}, {label} ms", ours[key], theirs.get(key))
+def _add_latencies(table: Table, ours: dict, theirs: dict) -> None:
+    for kind, suffix in (("lookup", ""), ("put", ""), ("get", ""), ("lookup", "_with_dead")):
+        state = " with 15 % dead" if suffix else ""
+        for figure, label in (("ms", "median"), ("p99_ms", "p99")):
+            key = f"{kind}_{figure}{suffix}"
+            table.cost(f"{kind}{state}, {label} ms", ours[key], theirs.get(key))
 
 
 def _latencies(testbed: Testbed, options: Options, nodes: int, rtt: int, operations: int) -> dict:
     testbed.client.namespace.ip(f"route add local {SUBNETS} dev lo")
     arguments = ["latencies", "--nodes", nodes, "--ops", operations, "--own-subnets", "--json"]
-    return _run(testbed, *testbed.with_delays(send_ms=rtt // 2), _benchmark(options), *arguments)
+    return _run(testbed, *testbed.with_delays(send_ms=rtt // 2), build_benchmark(options), *arguments)
 
 
 def pool(testbed: Testbed, options: Options) -> Table:
@@ -109,7 +136,7 @@ def pool(testbed: Testbed, options: Options) -> Table:
     ours = _scenario(testbed, options, "pool", nodes)
     if ours["handshakes_per_lookup"] < 1:
         raise LabError(f"{nodes} nodes fit into the pools; give more with --nodes")
-    handshake = _run(testbed, _peer(options, "handshake"))["cpu_ms_per_handshake"]
+    handshake = _run(testbed, build_peer(options, "handshake"))["cpu_ms_per_handshake"]
     table = Table(f"{nodes:,} nodes with pools of 128 connections", "a bare quinn handshake")
     table.cost("request to a new peer, CPU-ms", ours["cpu_ms_per_new_peer"], handshake, at_most=1.5)
     table.cost("lookup, CPU-ms", ours["cpu_ms_per_lookup"])
@@ -136,7 +163,7 @@ def slow_joins(testbed: Testbed, options: Options) -> Table:
     nodes = options.nodes or 1000
     core = min(os.sched_getaffinity(0))
     arguments = ["joins", "--nodes", nodes, "--ops", LOOKUPS_AFTER_SLOW_JOINS, "--json"]
-    with testbed.client.start("taskset", "-c", core, _benchmark(options), *arguments) as run:
+    with testbed.client.start("taskset", "-c", core, build_benchmark(options), *arguments) as run:
         deadline = time.monotonic() + RUN_SECONDS
         while run.process.poll() is None and time.monotonic() < deadline:
             for number, seconds in ((signal.SIGSTOP, STOPPED), (signal.SIGCONT, RUNNING)):
@@ -165,14 +192,14 @@ def dead_nodes(testbed: Testbed, options: Options) -> Table:
 def _scenario(
     testbed: Testbed, options: Options, name: str, nodes: int, *arguments: object, may_fail: bool = False
 ) -> dict:
-    return _run(testbed, _benchmark(options), name, "--nodes", nodes, *arguments, "--json", may_fail=may_fail)
+    return _run(testbed, build_benchmark(options), name, "--nodes", nodes, *arguments, "--json", may_fail=may_fail)
 
 
-def _benchmark(options: Options) -> Path:
+def build_benchmark(options: Options) -> Path:
     return options.network_program or _build("network", "build", "--release", "-pkad-benches", "--bench=network")
 
 
-def _peer(options: Options, name: str) -> Path:
+def build_peer(options: Options, name: str) -> Path:
     manifest = ROOT / "tests/peers/Cargo.toml"
     return _build(name, "build", "--release", "--manifest-path", manifest, "--target-dir", options.peers_target)
 

@@ -8,6 +8,7 @@
 //! ```
 #![expect(clippy::print_stdout, reason = "the benchmark prints a report")]
 
+mod commands;
 mod network;
 
 use std::error::Error;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum, value_parser};
 
-use self::network::{Network, Setup, Summary};
+use self::network::{Network, Read, Setup, Summary};
 
 /// Connections of each node in the scenario `pool`.
 const SMALL_POOL: usize = 128;
@@ -37,13 +38,13 @@ struct Args {
     /// Number of nodes [default: that of the scenario]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(3..))]
     nodes: Option<u16>,
-    /// Operations of each kind [default: 1000 for rates, otherwise 300]
+    /// Operations of each kind [default: 1000 for rates and pair-rates, otherwise 300]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..))]
     ops: Option<u16>,
     /// Size of a value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = value_parser!(u16).range(16..))]
     value_size: u16,
-    /// Operations in flight, for churn and rates
+    /// Operations in flight, for churn, rates and pair-rates
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = value_parser!(u16).range(1..))]
     concurrency: u16,
     /// Percentage of the nodes to kill [default: 25 for churn, otherwise 15]
@@ -67,6 +68,8 @@ enum Scenario {
     Churn,
     /// 100 nodes: operations per second; a put waits for all holders
     Rates,
+    /// 100 nodes: puts and gets of key-value pairs per second; a put waits for all holders
+    PairRates,
     /// 500 nodes with 128 connections each, which join one at a time: handshakes and their cost
     Pool,
     /// 1000 nodes that join 16 at a time: failures, handshakes until a node is usable, and exact
@@ -74,9 +77,11 @@ enum Scenario {
     Joins,
     /// 500 nodes: median puts and gets, one at a time, before and after some nodes are killed
     Dead,
-    /// 300 young nodes: median and p99 of each operation, before and after some nodes are killed;
-    /// `tests/peers/speed.py` adds a round trip
+    /// 300 young nodes: median and p99 of each operation, and of lookups after some nodes are
+    /// killed; `tests/peers/speed.py` adds a round trip
     Latencies,
+    /// 120 nodes: the puts and gets that `tests/peers/pairs.py` requests on standard input
+    Commands,
 }
 
 impl Args {
@@ -128,6 +133,12 @@ impl Report {
         self.add(format!("{name}_p99_ms{suffix}"), millis(summary.p99));
     }
 
+    fn add_rate(&mut self, name: &str, summary: &Summary) {
+        let rate = summary.count as f64 / summary.elapsed.as_secs_f64();
+        self.add(format!("{name}s_per_second"), rate);
+        self.add_costs(name, summary);
+    }
+
     fn add_costs(&mut self, name: &str, summary: &Summary) {
         self.check(&format!("{name}s"), summary);
         let count = summary.count as f64;
@@ -165,10 +176,12 @@ async fn main() -> Measured {
     match args.scenario {
         Scenario::Churn => churn(&args, &mut report).await,
         Scenario::Rates => rates(&args, &mut report).await,
+        Scenario::PairRates => pair_rates(&args, &mut report).await,
         Scenario::Pool => pool(&args, &mut report).await,
         Scenario::Joins => joins(&args, &mut report).await,
         Scenario::Dead => dead(&args, &mut report).await,
         Scenario::Latencies => latencies(&args, &mut report).await,
+        Scenario::Commands => return commands(&args).await,
     }?;
     report.print(args.json);
     match report.failed {
@@ -206,22 +219,42 @@ async fn churn(args: &Args, report: &mut Report) -> Measured {
     Ok(())
 }
 
-async fn rates(args: &Args, report: &mut Report) -> Measured {
-    let ops = args.ops(1000);
-    let concurrency = args.concurrency.into();
+/// Starts a network and opens its connections, with keys that the first `ops` operations do not use.
+async fn start_warm_network(
+    args: &Args,
+    ops: usize,
+    report: &mut Report,
+) -> Result<Network, Box<dyn Error>> {
     let mut network = Network::start(args.setup()).await?;
     report.check("joins", &network.join(args.nodes(100) - 1, 8).await);
     let warm_up = network.lookups(ops..ops + WARM_UP_LOOKUPS, 1).await;
     report.check("lookups", &warm_up);
+    Ok(network)
+}
+
+async fn rates(args: &Args, report: &mut Report) -> Measured {
+    let ops = args.ops(1000);
+    let concurrency = args.concurrency.into();
     let wait_for_all = true;
-    for (name, summary) in [
-        ("lookup", network.lookups(0..ops, concurrency).await),
-        ("put", network.puts(0..ops, concurrency, wait_for_all).await),
-        ("get", network.gets(0..ops, concurrency).await),
-    ] {
-        let rate = summary.count as f64 / summary.elapsed.as_secs_f64();
-        report.add(format!("{name}s_per_second"), rate);
-        report.add_costs(name, &summary);
+    let network = start_warm_network(args, ops, report).await?;
+
+    report.add_rate("lookup", &network.lookups(0..ops, concurrency).await);
+    report.add_rate(
+        "put",
+        &network.puts(0..ops, concurrency, wait_for_all).await,
+    );
+    report.add_rate("get", &network.gets(0..ops, concurrency).await);
+    Ok(())
+}
+
+async fn pair_rates(args: &Args, report: &mut Report) -> Measured {
+    let ops = args.ops(1000);
+    let concurrency = args.concurrency.into();
+    let network = start_warm_network(args, ops, report).await?;
+
+    report.add_rate("put", &network.pair_puts(0..ops, concurrency).await);
+    for (name, read) in [("first_get", Read::First), ("newest_get", Read::Newest)] {
+        report.add_rate(name, &network.pair_gets(0..ops, concurrency, read).await);
     }
     Ok(())
 }
@@ -314,29 +347,19 @@ async fn latencies(args: &Args, report: &mut Report) -> Measured {
         &network.puts(keys(1), concurrency, wait_for_all).await,
     );
     report.add_latencies("get", "", &network.gets(keys(1), concurrency).await);
-    report.add_latencies(
-        "pair_put",
-        "",
-        &network.pair_puts(keys(2), concurrency).await,
-    );
-    report.add_latencies(
-        "pair_get",
-        "",
-        &network.pair_gets(keys(2), concurrency).await,
-    );
-    // With fewer nodes, the old keys get other readers.
+
+    // Only one kind of operation follows, because it reveals the dead nodes to their peers.
     network.kill(args.kill.unwrap_or(15));
-    for (name, summary) in [
-        ("get", network.gets(keys(1), concurrency).await),
-        ("pair_get", network.pair_gets(keys(2), concurrency).await),
-        ("lookup", network.lookups(keys(3), concurrency).await),
-        (
-            "put",
-            network.puts(keys(4), concurrency, wait_for_all).await,
-        ),
-        ("pair_put", network.pair_puts(keys(5), concurrency).await),
-    ] {
-        report.add_latencies(name, "_with_dead", &summary);
-    }
+    let lookups = network.lookups(keys(2), concurrency).await;
+    report.add_latencies("lookup", "_with_dead", &lookups);
     Ok(())
+}
+
+async fn commands(args: &Args) -> Measured {
+    let mut network = Network::start(args.setup()).await?;
+    let joins = network.join(args.nodes(120) - 1, 16).await;
+    if joins.failed > 0 {
+        return Err(format!("failed joins: {}", joins.failed).into());
+    }
+    tokio::task::block_in_place(|| commands::serve(&network.nodes_by_address()))
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
-use kad_core::record::{Content, ReplicaClass, immutable_key};
+use kad_core::record::{Content, ReplicaClass, chosen_key, immutable_key};
 use kad_core::{Key, NodeId, Parameters};
 use kad_net::quic::QuicLimits;
 use kad_node::net::{Mdns, WireAddress as _};
@@ -47,6 +47,15 @@ pub(crate) struct Summary {
     pub(crate) p99: Duration,
     pub(crate) elapsed: Duration,
     pub(crate) cost: Cost,
+}
+
+/// The result that a get of a pair waits for.
+#[derive(Clone, Copy)]
+pub(crate) enum Read {
+    /// The first valid replica.
+    First,
+    /// The newest value among the default quorum.
+    Newest,
 }
 
 pub(crate) struct Network {
@@ -125,6 +134,13 @@ impl Network {
         self.summarize(outcomes, elapsed, &before).await
     }
 
+    /// The nodes in the order of their addresses. Concurrent joins end in another order.
+    pub(crate) fn nodes_by_address(&self) -> Vec<Node> {
+        let mut nodes = self.nodes.clone();
+        nodes.sort_by_key(|node| node.local().address.sockets()[0]);
+        nodes
+    }
+
     /// The connections that each node had dialled when it had joined.
     pub(crate) fn handshakes_until_usable(&self) -> &[u64] {
         &self.handshakes_until_usable
@@ -181,30 +197,55 @@ impl Network {
         self.measure(gets.collect(), concurrency).await
     }
 
-    /// Stores key-value pairs with the default options. The key of a pair is its number.
+    /// Stores key-value pairs and waits for all holders. The key of a pair is its number.
     pub(crate) async fn pair_puts(&self, numbers: Range<usize>, concurrency: usize) -> Summary {
         let puts = numbers.map(|number| {
             let node = self.node(number).clone();
             let value = self.value(number);
             async move {
                 let key = number.to_be_bytes();
-                node.put(key, value).await.is_ok()
+                node.put(key, value).wait_for_all().await.is_ok()
             }
         });
         self.measure(puts.collect(), concurrency).await
     }
 
-    /// Reads the pairs of [`pair_puts`](Self::pair_puts) at other nodes than their writers.
-    pub(crate) async fn pair_gets(&self, numbers: Range<usize>, concurrency: usize) -> Summary {
+    /// Reads the pairs of [`pair_puts`](Self::pair_puts).
+    pub(crate) async fn pair_gets(
+        &self,
+        numbers: Range<usize>,
+        concurrency: usize,
+        read: Read,
+    ) -> Summary {
         let gets = numbers.map(|number| {
-            let reader = self.node(number + self.nodes.len() / 2).clone();
+            let reader = self.pair_reader(number, read).clone();
             let value = self.value(number);
             async move {
-                let found = reader.get(number.to_be_bytes()).await;
+                let key = number.to_be_bytes();
+                let found = match read {
+                    Read::First => reader.get(key).quorum(1).await,
+                    Read::Newest => reader.get(key).await,
+                };
                 matches!(found, Ok(Some(pair)) if pair.value == value)
             }
         });
         self.measure(gets.collect(), concurrency).await
+    }
+
+    /// A node that has not written, stored or read a pair, if the network has enough nodes.
+    fn pair_reader(&self, number: usize, read: Read) -> &Node {
+        let key = chosen_key(&number.to_be_bytes());
+        let writer = self.node(number).id();
+        let mut others: Vec<_> = self
+            .nodes
+            .iter()
+            .filter(|node| node.id() != writer)
+            .collect();
+        others.sort_unstable_by_key(|node| node.id().distance(key));
+
+        let holders = usize::from(Parameters::default().k).min(others.len() - 1);
+        let readers = &others[holders..];
+        readers[(number + read as usize) % readers.len()]
     }
 
     /// PINGs between random pairs of nodes, one at a time. In a large network most of them need a

@@ -1,26 +1,34 @@
-//! Lookups, puts and gets among nodes of rust-libp2p in one process, over QUIC. Prints one JSON
-//! object.
+//! Lookups, puts and gets among nodes of rust-libp2p in one process, over QUIC.
 //!
-//! The work equals the scenarios `rates` and `latencies --own-subnets` of
-//! `tests/benches/benches/network`. A failed or wrong operation fails the program, unless nodes
-//! were killed before: then it is counted.
+//! The scenarios equal the scenarios of `tests/benches/benches/network` with the same names, and
+//! print one JSON object. A failed or wrong operation fails the program, unless nodes were killed
+//! before: then it is counted. `pairs.py` describes the input and the output of `commands`.
 //!
 //! ```text
-//! libp2p-network rates|latencies NODES OPERATIONS
+//! libp2p-network rates|pair-rates|latencies NODES OPERATIONS
+//! libp2p-network commands NODES
 //! ```
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
+use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use libp2p::kad::store::{MemoryStore, MemoryStoreConfig};
-use libp2p::kad::{self, GetRecordOk, K_VALUE, KBucketKey, QueryId, QueryResult, Quorum, Record};
+use libp2p::kad::{
+    self, GetRecordError, GetRecordOk, K_VALUE, KBucketKey, QueryId, QueryResult, Quorum, Record,
+    RecordKey,
+};
 use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
 use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, SwarmBuilder, identify};
 use tokio::sync::{mpsc, oneshot};
+
+const USAGE: &str = "usage: libp2p-network rates|pair-rates|latencies NODES OPERATIONS
+       libp2p-network commands NODES";
 
 const PROTOCOL: StreamProtocol = StreamProtocol::new("/bench/kad/1.0.0");
 
@@ -32,6 +40,11 @@ const LATENCY_CONCURRENCY: usize = 8;
 const JOIN_CONCURRENCY: usize = 16;
 
 const KILLED_PERCENT: usize = 15;
+
+/// The default quorums of Nautilus KAD, which overlap among 20 holders. rust-libp2p leaves the read
+/// quorum to the application.
+const WRITE_QUORUM: Quorum = Quorum::N(NonZeroUsize::new(15).unwrap());
+const READ_QUORUM: usize = 6;
 
 const VALUE_BYTES: usize = 1024;
 
@@ -50,22 +63,25 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [scenario, count, operations] = &arguments[..] else {
-        bail!("usage: libp2p-network rates|latencies NODES OPERATIONS");
+    let [scenario, count, rest @ ..] = &arguments[..] else {
+        bail!(USAGE);
     };
     let count: usize = count.parse()?;
     ensure!(
         count > K_VALUE.get() + 1,
         "gets need a node that holds no replica"
     );
-    match scenario.as_str() {
-        "rates" => rates(count, operations.parse()?).await,
-        "latencies" => latencies(count, operations.parse()?).await,
-        _ => bail!("unknown scenario: {scenario}"),
+    match (scenario.as_str(), rest) {
+        ("rates", [operations]) => rates(count, operations.parse()?).await,
+        ("pair-rates", [operations]) => pair_rates(count, operations.parse()?).await,
+        ("latencies", [operations]) => latencies(count, operations.parse()?).await,
+        ("commands", []) => commands(count).await,
+        _ => bail!(USAGE),
     }
 }
 
-async fn rates(count: usize, operations: usize) -> Result<()> {
+/// Starts a network on loopback and opens its connections, with keys that the operations do not use.
+async fn start_warm_network(count: usize, operations: usize) -> Result<Vec<Node>> {
     let mut nodes = vec![Node::spawn(Ipv4Addr::LOCALHOST, operations).await?];
     while nodes.len() < count {
         let node = Node::spawn(Ipv4Addr::LOCALHOST, operations).await?;
@@ -74,35 +90,94 @@ async fn rates(count: usize, operations: usize) -> Result<()> {
     }
     tokio::time::sleep(SETTLE_TIME).await;
 
-    // The expected results are computed outside the measured time.
-    let plans: Vec<_> = (0..operations + WARM_UP_LOOKUPS)
-        .map(|number| Plan::new(&nodes, number))
-        .collect();
-    let (warm_up, plans) = plans.split_at(WARM_UP_LOOKUPS);
-    rate(warm_up, async |plan| plan.find_closest().await.map(drop)).await?;
-    let lookups = rate(plans, Plan::lookup).await?;
-    let puts = rate(plans, Plan::put).await?;
-    let gets = rate(plans, Plan::get).await?;
+    let warm_up = Plan::many(&nodes, operations..operations + WARM_UP_LOOKUPS);
+    rate(&warm_up, async |plan| plan.find_closest().await.map(drop)).await?;
+    Ok(nodes)
+}
+
+async fn rates(count: usize, operations: usize) -> Result<()> {
+    let nodes = start_warm_network(count, operations).await?;
+    let plans = Plan::many(&nodes, 0..operations);
+
+    let lookups = rate(&plans, Plan::lookup).await?;
+    let puts = rate(&plans, Plan::put).await?;
+    let gets = rate(&plans, Plan::get).await?;
     println!(
         r#"{{"lookups_per_second": {lookups}, "puts_per_second": {puts}, "gets_per_second": {gets}}}"#
     );
     Ok(())
 }
 
-async fn latencies(count: usize, operations: usize) -> Result<()> {
+async fn pair_rates(count: usize, operations: usize) -> Result<()> {
+    let nodes = start_warm_network(count, operations).await?;
+    let plans = Plan::many(&nodes, 0..operations);
+
+    let puts = rate(&plans, Plan::put).await?;
+    let first = rate(&plans, Plan::get).await?;
+    let newest = rate(&plans, Plan::get_with_quorum).await?;
+    println!(
+        r#"{{"puts_per_second": {puts}, "first_gets_per_second": {first}, "newest_gets_per_second": {newest}}}"#
+    );
+    Ok(())
+}
+
+/// Starts nodes in their own subnets. Returns the nodes, and the latencies of their joins.
+async fn start_in_subnets(count: usize, max_records: usize) -> Result<(Vec<Node>, Latencies)> {
     let mut nodes = Vec::new();
     for number in 0..count {
-        nodes.push(Node::spawn(own_subnet(number), 2 * operations).await?);
+        nodes.push(Node::spawn(own_subnet(number), max_records).await?);
     }
     let joins = nodes[1..].iter().map(|node| node.join(&nodes[0]));
-    let mut results = vec![("join", "", measure(joins, JOIN_CONCURRENCY).await)];
+    let joins = measure(joins, JOIN_CONCURRENCY).await;
+    Ok((nodes, joins))
+}
+
+async fn commands(count: usize) -> Result<()> {
+    let (nodes, joins) = start_in_subnets(count, count).await?;
+    ensure!(joins.failed == 0, "{} joins failed", joins.failed);
+    println!("{{}}");
+
+    // Reading blocks only the main thread, which runs no tasks.
+    for line in std::io::stdin().lines() {
+        let words: Vec<_> = line?.split(' ').map(str::to_owned).collect();
+        ensure!(words.len() >= 3, "invalid command: {words:?}");
+        let number: usize = words[1].parse()?;
+        let node = nodes.get(number).context("unknown node")?.clone();
+        tokio::spawn(async move { run_command(&node, &words[0], &words[2], words.get(3)).await });
+    }
+    Ok(())
+}
+
+async fn run_command(node: &Node, verb: &str, name: &str, value: Option<&String>) {
+    let key = RecordKey::new(&name);
+    let started_at = Instant::now();
+    let result = match (verb, value) {
+        ("put", Some(value)) => {
+            let record = Record::new(key, value.clone().into_bytes());
+            node.put(record, WRITE_QUORUM).await.map(|()| Vec::new())
+        }
+        ("get", None) => node.get(key, READ_QUORUM).await,
+        ("first", None) => node.get(key, 1).await,
+        _ => Err(anyhow!("invalid command: {verb}")),
+    };
+    let ms = started_at.elapsed().as_secs_f64() * 1e3;
+
+    if let Err(error) = &result {
+        eprintln!("error: {name}: {error}");
+    }
+    let is_ok = result.is_ok();
+    let newest = result.into_iter().flatten().max().unwrap_or_default();
+    let value = String::from_utf8_lossy(&newest);
+    println!(r#"{{"key": "{name}", "ms": {ms}, "ok": {is_ok}, "value": "{value}"}}"#);
+}
+
+async fn latencies(count: usize, operations: usize) -> Result<()> {
+    let (nodes, joins) = start_in_subnets(count, operations).await?;
+    let mut results = vec![("join", "", joins)];
     tokio::time::sleep(SETTLE_TIME).await;
 
     // Each kind of operation has keys of its own, so that it finds no connections to their holders.
-    let plans = |nodes, kind: usize| -> Vec<_> {
-        let numbers = kind * operations..(kind + 1) * operations;
-        numbers.map(|number| Plan::new(nodes, number)).collect()
-    };
+    let plans = |nodes, kind: usize| Plan::many(nodes, kind * operations..(kind + 1) * operations);
     let values = plans(&nodes, 1);
     results.extend([
         ("lookup", "", latency(&plans(&nodes, 0), Plan::lookup).await),
@@ -117,20 +192,9 @@ async fn latencies(count: usize, operations: usize) -> Result<()> {
     for number in living.len()..count {
         disconnect(own_subnet(number))?;
     }
-    let dead = "_with_dead";
-    results.extend([
-        ("get", dead, latency(&plans(living, 1), Plan::get).await),
-        (
-            "lookup",
-            dead,
-            latency(&plans(living, 3), Plan::lookup).await,
-        ),
-        (
-            "put",
-            dead,
-            latency(&plans(living, 4), Plan::put_with_quorum).await,
-        ),
-    ]);
+    let lookups = latency(&plans(living, 2), Plan::lookup).await;
+    results.push(("lookup", "_with_dead", lookups));
+
     let figures = results.iter().map(|(name, suffix, latencies)| {
         let Latencies { p50, p99, failed } = latencies;
         format!(r#""{name}_ms{suffix}": {p50}, "{name}_p99_ms{suffix}": {p99}, "failed_{name}s{suffix}": {failed}"#)
@@ -228,6 +292,11 @@ struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
+    /// Computes the expected results before the measured time begins.
+    fn many(nodes: &'a [Node], numbers: Range<usize>) -> Vec<Self> {
+        numbers.map(|number| Self::new(nodes, number)).collect()
+    }
+
     fn new(nodes: &'a [Node], number: usize) -> Self {
         let record = Record::new(
             number.to_be_bytes().to_vec(),
@@ -271,37 +340,32 @@ impl<'a> Plan<'a> {
     }
 
     async fn put(&self) -> Result<()> {
-        self.put_with(Quorum::All).await
+        self.writer.put(self.record.clone(), Quorum::All).await
     }
 
-    /// A put that waits for as many replicas as a default put of Nautilus KAD.
     async fn put_with_quorum(&self) -> Result<()> {
-        let replicas = (K_VALUE.get() * 3 / 4).try_into()?;
-        self.put_with(Quorum::N(replicas)).await
-    }
-
-    async fn put_with(&self, quorum: Quorum) -> Result<()> {
-        let record = self.record.clone();
-        match self
-            .writer
-            .query(move |kad| Ok(kad.put_record(record, quorum)?))
-            .await?
-        {
-            QueryResult::PutRecord(Ok(_)) => Ok(()),
-            other => bail!("a put failed: {other:?}"),
-        }
+        self.writer.put(self.record.clone(), WRITE_QUORUM).await
     }
 
     async fn get(&self) -> Result<()> {
-        let key = self.record.key.clone();
-        match self.reader.query(|kad| Ok(kad.get_record(key))).await? {
-            QueryResult::GetRecord(Ok(GetRecordOk::FoundRecord(found)))
-                if found.record.value == self.record.value =>
-            {
-                Ok(())
-            }
-            other => bail!("a get failed: {other:?}"),
-        }
+        self.get_replicas(1).await
+    }
+
+    async fn get_with_quorum(&self) -> Result<()> {
+        self.get_replicas(READ_QUORUM).await
+    }
+
+    async fn get_replicas(&self, count: usize) -> Result<()> {
+        let values = self.reader.get(self.record.key.clone(), count).await?;
+        let correct = values
+            .iter()
+            .filter(|value| **value == self.record.value)
+            .count();
+        ensure!(
+            correct == count,
+            "a get found {correct} of {count} replicas"
+        );
+        Ok(())
     }
 }
 
@@ -316,10 +380,19 @@ struct Behaviour {
 
 struct Query {
     start: Box<dyn FnOnce(&mut Kademlia) -> Result<QueryId> + Send>,
-    reply: oneshot::Sender<Result<QueryResult>>,
+    reply: Reply,
+}
+
+/// The results of a running query, and their receiver.
+struct Reply {
+    results: Vec<QueryResult>,
+    /// The number of results that ends the query early.
+    limit: usize,
+    sender: oneshot::Sender<Result<Vec<QueryResult>>>,
 }
 
 /// A handle to the task that drives one swarm.
+#[derive(Clone)]
 struct Node {
     id: PeerId,
     address: Multiaddr,
@@ -379,13 +452,52 @@ impl Node {
         }
     }
 
-    /// Starts a query, and returns its last result, or the first record that it finds.
+    async fn put(&self, record: Record, quorum: Quorum) -> Result<()> {
+        let put = move |kad: &mut Kademlia| Ok(kad.put_record(record, quorum)?);
+        match self.query(put).await? {
+            QueryResult::PutRecord(Ok(_)) => Ok(()),
+            other => bail!("a put failed: {other:?}"),
+        }
+    }
+
+    /// Returns the values of the first `count` replicas, or fewer if the lookup ends before.
+    async fn get(&self, key: RecordKey, count: usize) -> Result<Vec<Vec<u8>>> {
+        let results = self.collect(count, |kad| Ok(kad.get_record(key))).await?;
+        let mut values = Vec::new();
+        for result in results {
+            match result {
+                QueryResult::GetRecord(Ok(GetRecordOk::FoundRecord(found))) => {
+                    values.push(found.record.value);
+                }
+                QueryResult::GetRecord(Ok(_) | Err(GetRecordError::NotFound { .. })) => {}
+                other => bail!("a get failed: {other:?}"),
+            }
+        }
+        Ok(values)
+    }
+
+    /// Runs a query to its end, and returns its last result.
     async fn query(
         &self,
         start: impl FnOnce(&mut Kademlia) -> Result<QueryId> + Send + 'static,
     ) -> Result<QueryResult> {
+        let mut results = self.collect(usize::MAX, start).await?;
+        results.pop().context("the query has no result")
+    }
+
+    /// Runs a query until it ends or has `limit` results.
+    async fn collect(
+        &self,
+        limit: usize,
+        start: impl FnOnce(&mut Kademlia) -> Result<QueryId> + Send + 'static,
+    ) -> Result<Vec<QueryResult>> {
         let start = Box::new(start);
-        let (reply, result) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
+        let reply = Reply {
+            results: Vec::new(),
+            limit,
+            sender,
+        };
         self.queries
             .send(Query { start, reply })
             .await
@@ -404,7 +516,7 @@ async fn drive(mut swarm: Swarm<Behaviour>, mut inbox: mpsc::Receiver<Query>) {
                 let Some(Query { start, reply }) = query else { return };
                 match start(&mut swarm.behaviour_mut().kad) {
                     Ok(id) => drop(replies.insert(id, reply)),
-                    Err(error) => drop(reply.send(Err(error))),
+                    Err(error) => drop(reply.sender.send(Err(error))),
                 }
                 continue;
             }
@@ -425,13 +537,21 @@ async fn drive(mut swarm: Swarm<Behaviour>, mut inbox: mpsc::Receiver<Query>) {
                 result,
                 step,
                 ..
-            })) if step.last || matches!(result, QueryResult::GetRecord(_)) => {
-                // A get would continue after its first record.
+            })) => {
+                let Some(reply) = replies.get_mut(&id) else {
+                    continue;
+                };
+                reply.results.push(result);
+                if !step.last && reply.results.len() < reply.limit {
+                    continue;
+                }
+
+                // A get would continue until it has asked all of the closest nodes.
                 if let Some(mut query) = kad.query_mut(&id) {
                     query.finish();
                 }
                 if let Some(reply) = replies.remove(&id) {
-                    drop(reply.send(Ok(result)));
+                    drop(reply.sender.send(Ok(reply.results)));
                 }
             }
             _ => {}
