@@ -10,6 +10,11 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 
+OURS = "Nautilus KAD"
+
+# The rows of the chart in the README.
+PAIR_ROWS = ("pair-latencies", "pair-rates")
+
 # The rows that docs/reference/performance.md and docs/apps/performance.md show, in their order.
 DHT_ROWS = ("small-values", "internet-100ms", "tail", "joins")
 APPLICATION_ROWS = ("files", "tunnel", "link-30ms", "members-30ms")
@@ -22,7 +27,8 @@ MB, GB, MIB = 10**6, 10**9, 1 << 20
 class Figure:
     """A figure of Nautilus KAD, and of the peer if there is one. A higher rate is better; a higher cost is worse.
 
-    The target applies to the ratio of the two figures, or to our figure if there is no peer.
+    The target applies to the ratio of the two figures, or to our figure if there is no peer. With several peers,
+    `peers` has their figures by name, and `theirs` is the best of these figures.
     """
 
     label: str
@@ -30,6 +36,7 @@ class Figure:
     theirs: float | None = None
     is_rate: bool = False
     target: float | None = None
+    peers: dict[str, float] | None = None
 
     @property
     def ratio(self) -> float | None:
@@ -54,6 +61,7 @@ class Table:
     figures: list[Figure] = field(default_factory=list)
     setting: str = ""
     commit: str = ""
+    notes: str = ""
 
     def rate(self, label: str, ours: float, theirs: float | None = None, at_least: float | None = None) -> None:
         self.figures.append(Figure(label, ours, theirs, is_rate=True, target=at_least))
@@ -61,18 +69,28 @@ class Table:
     def cost(self, label: str, ours: float, theirs: float | None = None, at_most: float | None = None) -> None:
         self.figures.append(Figure(label, ours, theirs, is_rate=False, target=at_most))
 
+    def costs(self, label: str, by_system: dict[str, float], at_most: float | None = None) -> None:
+        """Adds a cost of Nautilus KAD and of several peers."""
+        peers = {name: cost for name, cost in by_system.items() if name != OURS}
+        self.figures.append(Figure(label, by_system[OURS], min(peers.values()), target=at_most, peers=peers))
+
     def __str__(self) -> str:
         columns = {
             "": [figure.label for figure in self.figures],
-            "Nautilus KAD": [number(figure.ours) for figure in self.figures],
+            OURS: [number(figure.ours) for figure in self.figures],
         }
         if self.peer:
             columns[self.peer] = [number(figure.theirs) for figure in self.figures]
             columns["ratio"] = [number(figure.ratio) for figure in self.figures]
+        elif self.figures[0].peers:
+            for name in self.figures[0].peers:
+                columns[name] = [number(figure.peers[name]) for figure in self.figures]
+            columns["ratio to the best peer"] = [number(figure.ratio) for figure in self.figures]
         if any(figure.target is not None for figure in self.figures):
             columns["target"] = [figure.verdict() for figure in self.figures]
         rows = [list(columns), *map(list, zip(*columns.values()))]
-        return f"### {self.title}\n\n{markdown(rows)}"
+        text = f"### {self.title}\n\n{markdown(rows)}"
+        return f"{text}\n{self.notes}" if self.notes else text
 
 
 def number(value: float | None) -> str:
@@ -83,9 +101,9 @@ def number(value: float | None) -> str:
     return f"{value:,.{decimals}f}"
 
 
-def markdown(rows: list[list[str]]) -> str:
-    """A table whose head is the first row."""
-    rule = ["---"] + ["---:"] * (len(rows[0]) - 1)
+def markdown(rows: list[list[str]], alignment: str = "---:") -> str:
+    """A table whose head is the first row. `alignment` is the rule below every column but the first."""
+    rule = ["---"] + [alignment] * (len(rows[0]) - 1)
     return "".join(f"| {' | '.join(row)} |\n" for row in (rows[0], rule, *rows[1:]))
 
 

@@ -24,6 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "kad-node/python"))
 import checkout
 import daemons
 import networks
+import pairs
 import results
 import space
 import transfers
@@ -46,6 +47,8 @@ ROWS = {
     "syncs": daemons.syncs,
     "idle-members": daemons.idle_members,
     "small-values": networks.small_values,
+    "pair-latencies": pairs.latencies,
+    "pair-rates": networks.pair_rates,
     "internet-100ms": networks.internet_100ms,
     "internet-300ms": networks.internet_300ms,
     "tail": networks.tail,
@@ -55,8 +58,17 @@ ROWS = {
     "dead-nodes": networks.dead_nodes,
 }
 
-# These rows take more than 5 minutes each.
-LONG_ROWS = ("slow-link", "large-store", "small-values", "internet-100ms", "internet-300ms", "tail", "slow-joins")
+# These rows take about 5 minutes or more each.
+LONG_ROWS = (
+    "slow-link",
+    "large-store",
+    "small-values",
+    *results.PAIR_ROWS,
+    "internet-100ms",
+    "internet-300ms",
+    "tail",
+    "slow-joins",
+)
 
 UNITS = {"kB": 10**3, "MB": 10**6, "GB": 10**9}
 
@@ -71,7 +83,7 @@ def parse_size(text: str) -> int:
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    rows = f"{', '.join(ROWS)}; page for the rows of the performance pages; or all"
+    rows = f"{', '.join(ROWS)}; pairs for the chart of the README; page for the performance pages; or all"
     add("rows", nargs="*", metavar="ROW", help=f"{rows} [default: all but {', '.join(LONG_ROWS)}]")
     add("--program", metavar="FILE", help="program to measure [default: kad-node on PATH]")
     add("--json", type=Path, metavar="FILE", help="results; other rows in the file stay [default: target/speed.json]")
@@ -95,6 +107,8 @@ def parse_options() -> argparse.Namespace:
     options = parser.parse_intermixed_args()
     if options.rows == ["all"]:
         options.rows = list(ROWS)
+    elif options.rows == ["pairs"]:
+        options.rows = list(results.PAIR_ROWS)
     elif options.rows == ["page"]:
         options.rows = list(results.PAGE_ROWS)
     options.rows = options.rows or [name for name in ROWS if name not in LONG_ROWS]
