@@ -21,16 +21,16 @@ def chart(tables: list[Table]) -> str:
 
     equal, y = position(0), TOP
     parts = [
-        _text(12, 24, "start", "Nautilus KAD beside other programs", 'font-size="15" font-weight="bold"'),
-        _text(OURS_RIGHT, TOP - 8, "end", "Nautilus KAD"),
-        _text(THEIRS_RIGHT, TOP - 8, "end", "other"),
-        _text(equal - 8, TOP - 8, "end", "← worse", f'fill="{WORSE}"'),
-        _text(equal + 8, TOP - 8, "start", "better →", f'fill="{BETTER}"'),
+        text(12, 24, "start", "Nautilus KAD beside other programs", 'font-size="15" font-weight="bold"'),
+        text(OURS_RIGHT, TOP - 8, "end", "Nautilus KAD"),
+        text(THEIRS_RIGHT, TOP - 8, "end", "other"),
+        text(equal - 8, TOP - 8, "end", "← worse", f'fill="{WORSE}"'),
+        text(equal + 8, TOP - 8, "start", "better →", f'fill="{BETTER}"'),
     ]
     for table, figures in groups:
         parts.append(f'<rect y="{y}" width="{WIDTH}" height="{ROW_HEIGHT}" fill="#f0f0f0"/>')
-        parts.append(_text(12, y + 15, "start", f"{table.title}, beside {table.peer}", 'font-weight="bold"'))
-        parts.append(_text(WIDTH - 12, y + 15, "end", f"commit {table.commit}"))
+        parts.append(text(12, y + 15, "start", f"{table.title}, beside {table.peer}", 'font-weight="bold"'))
+        parts.append(text(WIDTH - 12, y + 15, "end", f"commit {table.commit}"))
         y += ROW_HEIGHT
         for tick in range(low, high + 1):
             line = f"M{position(tick)} {y}v{ROW_HEIGHT * len(figures)}"
@@ -40,17 +40,22 @@ def chart(tables: list[Table]) -> str:
             end = position(advantage)
             colour, anchor, gap = (BETTER, "start", 5) if advantage >= 0 else (WORSE, "end", -5)
             parts += [
-                _text(24, y + 15, "start", figure.label),
-                _text(OURS_RIGHT, y + 15, "end", number(figure.ours)),
-                _text(THEIRS_RIGHT, y + 15, "end", number(figure.theirs)),
+                text(24, y + 15, "start", figure.label),
+                text(OURS_RIGHT, y + 15, "end", number(figure.ours)),
+                text(THEIRS_RIGHT, y + 15, "end", number(figure.theirs)),
                 f'<path d="M{equal} {y + 11}H{end}" stroke="{colour}" stroke-width="14"/>',
-                _text(end + gap, y + 15, anchor, f"{number(2 ** abs(advantage))}×"),
+                text(end + gap, y + 15, anchor, f"{number(2 ** abs(advantage))}×"),
             ]
             y += ROW_HEIGHT
     for tick in range(low, high + 1):
-        parts.append(_text(position(tick), y + 16, "middle", f"{2 ** abs(tick)}×" if tick else "equal"))
+        parts.append(text(position(tick), y + 16, "middle", f"{2 ** abs(tick)}×" if tick else "equal"))
+    return image(WIDTH, y + 28, parts)
+
+
+def image(width: int, height: int, parts: list[str]) -> str:
+    """An SVG document with these elements on a white background."""
     head = (
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {y + 28}" width="{WIDTH}"'
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}"'
         f' font-family="sans-serif" font-size="12" fill="{INK}">'
     )
     return "\n".join([head, '<rect width="100%" height="100%" fill="white"/>', *parts, "</svg>", ""])
@@ -61,5 +66,5 @@ def _advantage(figure: Figure) -> float:
     return math.log2(figure.ratio) * (1 if figure.is_rate else -1)
 
 
-def _text(x: float, y: float, anchor: str, content: str, style: str = "") -> str:
+def text(x: float, y: float, anchor: str, content: str, style: str = "") -> str:
     return f'<text x="{x:g}" y="{y}" text-anchor="{anchor}" {style}>{escape(content)}</text>'

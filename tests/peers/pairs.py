@@ -26,14 +26,26 @@ from statistics import median
 from lab.namespace import LabError, Namespace
 from networks import INTERNET_NODES, SUBNETS, build_benchmark, build_peer
 from processes import Process
-from results import OURS, TARGET, Table, markdown
+from results import (
+    ALL_ALIVE,
+    DEAD_PERCENT,
+    GET_FIRST,
+    GET_NEWEST,
+    KINDS,
+    OURS,
+    PUT,
+    SOME_DEAD,
+    STATES,
+    TARGET,
+    Table,
+    markdown,
+)
 from testbed import Testbed
 
 HERE = Path(__file__).resolve().parent
 NODE_MODULES = TARGET / "venv/npm/node_modules"
 
 RTT_MS = 100
-DEAD_PERCENT = 15
 VALUE_BYTES = 100
 
 # Networks of each system. Nodes can die unnoticed only once, so more samples need more networks.
@@ -51,16 +63,6 @@ BATCH_SECONDS = 1
 
 # Time limit for the joins, and for each result.
 TIMEOUT_SECONDS = 300
-
-PUT = "put"
-GET_NEWEST = "get of the newest value"
-GET_FIRST = "get of the first replica"
-GET_MISSING = "get of a missing key"
-KINDS = (PUT, GET_NEWEST, GET_FIRST, GET_MISSING)
-
-ALL_ALIVE = "no dead nodes"
-SOME_DEAD = f"{DEAD_PERCENT} % dead"
-STATES = (ALL_ALIVE, SOME_DEAD)
 
 # Nodes for one sample of each kind in both states: 8 measured nodes, 2 writers, and 2 nodes that may die.
 NODES_PER_SAMPLE = 12

@@ -20,6 +20,18 @@ DHT_ROWS = ("small-values", "internet-100ms", "tail", "joins")
 APPLICATION_ROWS = ("files", "tunnel", "link-30ms", "members-30ms")
 PAGE_ROWS = DHT_ROWS + APPLICATION_ROWS
 
+# The operations and the states of the network in the row `pair-latencies`.
+PUT = "put"
+GET_NEWEST = "get of the newest value"
+GET_FIRST = "get of the first replica"
+GET_MISSING = "get of a missing key"
+KINDS = (PUT, GET_NEWEST, GET_FIRST, GET_MISSING)
+
+DEAD_PERCENT = 15
+ALL_ALIVE = "no dead nodes"
+SOME_DEAD = f"{DEAD_PERCENT} % dead"
+STATES = (ALL_ALIVE, SOME_DEAD)
+
 MB, GB, MIB = 10**6, 10**9, 1 << 20
 
 
