@@ -16,7 +16,7 @@ OURS = "Nautilus KAD"
 PAIR_ROWS = ("pair-latencies", "pair-rates")
 
 # The rows that docs/reference/performance.md and docs/apps/performance.md show, in their order.
-DHT_ROWS = ("small-values", "internet-100ms", "tail", "joins")
+DHT_ROWS = (*PAIR_ROWS, "small-values", "internet-100ms", "tail", "joins")
 APPLICATION_ROWS = ("files", "tunnel", "link-30ms", "members-30ms")
 PAGE_ROWS = DHT_ROWS + APPLICATION_ROWS
 
