@@ -41,6 +41,7 @@ from results import (
     markdown,
 )
 from testbed import Testbed
+from usage import used_by
 
 HERE = Path(__file__).resolve().parent
 NODE_MODULES = TARGET / "venv/npm/node_modules"
@@ -51,8 +52,10 @@ VALUE_BYTES = 100
 # Networks of each system. Nodes can die unnoticed only once, so more samples need more networks.
 NETWORKS = 3
 
-# Time after the joins, in which the nodes fill their routing tables.
-SETTLE_SECONDS = 10
+# The joins have ended once a program uses less than this share of a core for this time. The keep-alives of
+# 120 idle nodes of rust-libp2p take up to half a core.
+QUIET_LOAD = 0.75
+QUIET_SECONDS = 5
 
 # Time before each batch of operations, in which the background work of the previous batch ends.
 PAUSE_SECONDS = 1
@@ -191,7 +194,7 @@ def _measure_network(testbed: Testbed, system: System, nodes: int, seed: int) ->
     command = [*testbed.with_delays(send_ms=RTT_MS // 2), *system.command, nodes]
     with Process(namespace, *map(str, command)) as program:
         program.first_line(TIMEOUT_SECONDS)
-        time.sleep(SETTLE_SECONDS)
+        _wait_until_quiet(system, program)
 
         for version in (1, 2):
             puts = _run_batch(system, program, [_put(writer, key, version) for key, writer in writers.items()])
@@ -203,6 +206,16 @@ def _measure_network(testbed: Testbed, system: System, nodes: int, seed: int) ->
         time.sleep(PAUSE_SECONDS)
         _kill(namespace, dead)
         return {ALL_ALIVE: all_alive, SOME_DEAD: _run_batch(system, program, after)}
+
+
+def _wait_until_quiet(system: System, program: Process) -> None:
+    """Waits while the nodes fill their routing tables, so that no measured operation has to wait for a processor."""
+    for _ in range(TIMEOUT_SECONDS // QUIET_SECONDS):
+        before = used_by([program]).cpu_seconds
+        time.sleep(QUIET_SECONDS)
+        if used_by([program]).cpu_seconds - before < QUIET_LOAD * QUIET_SECONDS:
+            return
+    raise LabError(f"the idle nodes of {system.name} keep this machine busy; give fewer with --nodes")
 
 
 def _operation(kind: str, node: int) -> Operation:

@@ -50,10 +50,10 @@ class Usage:
 @contextmanager
 def including(servers: list[Process]) -> Iterator[Usage]:
     """Yields a `Usage`, and adds what these servers and their descendants use during the block."""
-    usage, before = Usage(), _used_by(servers)
+    usage, before = Usage(), used_by(servers)
     yield usage
     time.sleep(SETTLE_SECONDS)
-    after = _used_by(servers)
+    after = used_by(servers)
     usage.cpu_seconds += after.cpu_seconds - before.cpu_seconds
     usage.written += after.written - before.written
     usage.read += after.read - before.read
@@ -86,7 +86,8 @@ def sent(machine: Namespace) -> int:
     return int(machine.output("cat", "/sys/class/net/eth0/statistics/tx_bytes"))
 
 
-def _used_by(servers: list[Process]) -> Usage:
+def used_by(servers: list[Process]) -> Usage:
+    """What these processes and their descendants have used since their start."""
     # Fields of /proc/PID/stat after the name: 1 is the parent; 11 to 14 are utime, stime, cutime and cstime (proc(5)).
     fields = {}
     for path in Path("/proc").glob("[0-9]*"):

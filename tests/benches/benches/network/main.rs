@@ -227,6 +227,8 @@ async fn start_warm_network(
 ) -> Result<Network, Box<dyn Error>> {
     let mut network = Network::start(args.setup()).await?;
     report.check("joins", &network.join(args.nodes(100) - 1, 8).await);
+    network.finish_joins().await?;
+
     let warm_up = network.lookups(ops..ops + WARM_UP_LOOKUPS, 1).await;
     report.check("lookups", &warm_up);
     Ok(network)
@@ -361,5 +363,7 @@ async fn commands(args: &Args) -> Measured {
     if joins.failed > 0 {
         return Err(format!("failed joins: {}", joins.failed).into());
     }
+    network.finish_joins().await?;
+
     tokio::task::block_in_place(|| commands::serve(&network.nodes_by_address()))
 }

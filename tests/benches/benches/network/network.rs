@@ -6,16 +6,18 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use futures::stream::{self, StreamExt as _};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_core::record::{Content, ReplicaClass, chosen_key, immutable_key};
 use kad_core::{Key, NodeId, Parameters};
 use kad_net::quic::QuicLimits;
 use kad_node::net::{Mdns, WireAddress as _};
-use kad_node::{Builder, Node};
+use kad_node::{Builder, Node, NodeError};
 use kad_store::{RedbBackend, RedbConfig};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 use tempfile::TempDir;
+
+const CONCURRENT_REPAIRS: usize = 16;
 
 /// The settings of all nodes.
 pub(crate) struct Setup {
@@ -132,6 +134,20 @@ impl Network {
             outcomes.push((latency, handshakes.is_some()));
         }
         self.summarize(outcomes, elapsed, &before).await
+    }
+
+    /// Lets each node fill its routing table and finish its first repair, which otherwise takes up
+    /// to two minutes. Until then, its answers prove nothing about the pairs that it lacks.
+    pub(crate) async fn finish_joins(&self) -> Result<(), NodeError> {
+        // A health check starts the repair immediately.
+        let repairs = self
+            .nodes
+            .iter()
+            .map(async |node| node.diagnostics().health().await.map(drop));
+        stream::iter(repairs)
+            .buffered(CONCURRENT_REPAIRS)
+            .try_collect()
+            .await
     }
 
     /// The nodes in the order of their addresses. Concurrent joins end in another order.
