@@ -46,16 +46,12 @@ async fn acknowledged_records_survive_kill_9() {
     let node = client(&peers[0].address).await;
     let mut puts = stream::iter(0..VALUES)
         .map(|n| {
-            let node = &node;
-            async move {
-                (
-                    n,
-                    node.immutable()
-                        .put(value(n))
-                        .ttl(Duration::from_secs(3600))
-                        .await,
-                )
-            }
+            // The two nodes without a disk are a quorum, and may always answer first.
+            let put = node
+                .immutable()
+                .put(value(n))
+                .ttl(Duration::from_secs(3600));
+            async move { (n, put.wait_for_all().await) }
         })
         .buffer_unordered(CONCURRENT);
     let mut killed = false;
