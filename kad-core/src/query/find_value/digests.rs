@@ -212,3 +212,6 @@ impl<A: Address> Digests<A> {
         self.answers.len() + fetches.count()
     }
 }
+
+#[cfg(test)]
+mod tests;
