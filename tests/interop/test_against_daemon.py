@@ -537,6 +537,18 @@ class TestBothWays(AgainstDaemons):
         await self.daemons.ask("rm", key)
         assert (await self.client.get_pair(pair.name)).tombstone
 
+    async def test_a_blind_write_of_a_pair_learns_of_a_later_version_and_of_a_later_expiry(self):
+        expiry = self.pair().expiry + 60
+        held = self.pair(version=10, expiry=expiry)
+        assert acknowledged(await self.client.put(held, expected=9)) == NODES
+
+        same_version = self.pair(name=held.name, version=10, value=b"other", expiry=expiry)
+        assert await self.client.put(same_version, expected=9) == [(Verdict.CONFLICT, 10)] * NODES
+        shorter = self.pair(name=held.name, version=20)
+        assert await self.client.put(shorter, expected=19) == [(Verdict.OUTLIVED, expiry)] * NODES
+        successor = self.pair(name=held.name, version=21, expiry=expiry)
+        assert acknowledged(await self.client.put(successor, expected=20)) == NODES
+
     async def test_a_peer_record_is_kept_under_the_id_of_its_owner(self):
         peer_record = self.signed_record(salt=b"", value=b"card")
         assert peer_record.key == self.identity.id

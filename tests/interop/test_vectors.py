@@ -133,6 +133,8 @@ ANSWERS = {
             (10, 0),
             (11, 0),
             (5, Refusal.POSTPONED),
+            (12, 70000),
+            (13, 0),
         ],
         CONTACTS,
     ),

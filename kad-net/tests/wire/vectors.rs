@@ -355,6 +355,10 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         Verdict::Wanted,
         Verdict::KeyFull,
         Verdict::Refused(RecordError::Postponed),
+        Verdict::Outlived {
+            expiry: UnixTime::from_secs(70_000),
+        },
+        Verdict::Unchecked,
     ];
     let blog = signed(b"blog", 7, Some(b"post"));
     let digest = Found::Digest {
@@ -432,7 +436,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         ),
         (
             "stored",
-            store(14),
+            store(16),
             Response::Stored {
                 verdicts,
                 closer: closer(),

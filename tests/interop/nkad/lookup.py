@@ -26,8 +26,9 @@ SPARE = 4
 MAX_PAGES = 64
 # A record is at one of the first 2 k nodes of its order.
 REACH = 2
+ACKNOWLEDGEMENTS = (Verdict.STORED, Verdict.UNCHANGED, Verdict.UNCHECKED)
 # After these verdicts the node holds the record or a recent version of it, and no other node replaces it.
-HELD = (Verdict.STORED, Verdict.UNCHANGED, Verdict.STALE, Verdict.CONFLICT, Verdict.TOO_OFTEN)
+HELD = (*ACKNOWLEDGEMENTS, Verdict.STALE, Verdict.CONFLICT, Verdict.OUTLIVED, Verdict.TOO_OFTEN)
 
 
 class BadAnswer(Exception):
@@ -326,4 +327,4 @@ class Client:
 
 def acknowledged(verdicts: list[tuple[int, int]]) -> int:
     """The number of verdicts that confirm that the record is stored."""
-    return sum(code in (Verdict.STORED, Verdict.UNCHANGED) for code, _ in verdicts)
+    return sum(code in ACKNOWLEDGEMENTS for code, _ in verdicts)
