@@ -22,6 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "netns"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "kad-node/python"))
 
 import checkout
+import clusters
 import daemons
 import networks
 import pairs
@@ -46,6 +47,7 @@ ROWS = {
     "large-store": space.large_store,
     "syncs": daemons.syncs,
     "idle-members": daemons.idle_members,
+    "dead-minority": clusters.dead_minority,
     "small-values": networks.small_values,
     "pair-latencies": pairs.latencies,
     "pair-rates": networks.pair_rates,
