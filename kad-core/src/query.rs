@@ -276,7 +276,17 @@ impl<A: Address> Query<A> {
     pub(crate) fn is_republishing(&self) -> bool {
         match &self.task {
             Task::Store(task) => task.reason() == StoreReason::Republish,
-            Task::Publish(_) | Task::FindValue(_) => self.id.is_none(),
+            Task::Publish(task) => task.republished().is_some(),
+            Task::FindValue(_) => self.id.is_none(),
+            _ => false,
+        }
+    }
+
+    /// Whether it is a blind write that has sent a record, and has not taken its lease yet.
+    pub(crate) fn owes_lease(&self) -> bool {
+        match &self.task {
+            Task::Store(task) => task.owes_lease(),
+            Task::Publish(task) => task.owes_lease(),
             _ => false,
         }
     }

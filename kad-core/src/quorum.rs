@@ -43,7 +43,7 @@ mod tally;
 
 pub use self::cause::{Cause, Reason};
 pub use self::count::{ReplicaCount, Shortfall};
-pub(crate) use self::tally::{MIN_VOTING_SUBNETS, Tally, Vote, Voters};
+pub(crate) use self::tally::{Tally, Vote, Voters};
 
 /// R in a large network. Fewer answers would let a few faulty holders decide a read.
 const MIN_READ_QUORUM: usize = 6;

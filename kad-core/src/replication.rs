@@ -42,7 +42,7 @@ pub use self::storing_nodes::{MAX_STORING_NODES, StoringNode};
 use crate::driver::input::UnreadValue;
 use crate::protocol::message::MAX_RECORD_BYTES;
 use crate::query::task::NextRepublish;
-use crate::record::REPUBLISHED_TTL;
+use crate::record::{REPUBLISHED_TTL, Slot};
 use crate::rng::Rng;
 use crate::{Config, Duration, Instant, NetworkKind, Now, UnixTime};
 
@@ -110,6 +110,9 @@ pub(crate) struct Replication {
     pub(crate) is_scanning: bool,
     /// Whether more records are likely due than the last scan returned.
     pub(crate) more_due: bool,
+    /// Leases that wait for a read of their newer versions. No region is republished meanwhile, so
+    /// they are at most the 1,024 records of each region that was in progress.
+    pub(crate) outdated: BTreeSet<Slot>,
     /// Whether a peer has ever sent records in a repair, or had the same ones.
     pub(crate) has_repaired: bool,
     /// Whether another repair follows the running one.
@@ -140,6 +143,7 @@ impl Replication {
             early_scans: BTreeSet::new(),
             is_scanning: false,
             more_due: false,
+            outdated: BTreeSet::new(),
             has_repaired: false,
             is_repair_requested: false,
             has_fetched_all: false,

@@ -244,7 +244,7 @@ impl Store {
     /// A `Stored` record counts for the subnet that sent it, unless the slot is leased. An
     /// `Unchanged` record stays as it is, but [`Origin::Lease`] leases it, and both that and
     /// [`Origin::Republished`] set its due time. The lease of a key-value pair ends with a version
-    /// of another writer.
+    /// of another writer, or with a shorter TTL.
     ///
     /// # When a limit is reached
     /// The verdict is `Full` or `KeyFull`, and the slot does not change. No unexpired record is deleted for a
@@ -310,13 +310,9 @@ impl Store {
             }
             _ => return Ok(verdict),
         };
-        // The republication of a pair ends with the first other version, unless that version is
-        // leased too.
         let is_overwritten = slot.kind == Kind::KeyValue
             && matches!(put.origin, Origin::Peer(_))
-            && old
-                .and_then(|old| old.raw.as_ref())
-                .is_some_and(|old| version_order(old, put.record).is_ne());
+            && old.is_some_and(|old| ends_lease(old, put.record));
         let replaces_version = old.is_some() && matches!(slot.kind, Kind::Signed | Kind::KeyValue);
         let change = SlotWrite {
             slot,
@@ -891,6 +887,23 @@ fn unindex(table: Table, time: UnixTime, slot: &Slot) -> Change {
         key,
         value: None,
     }
+}
+
+/// Whether a pair from a peer ends the lease of the stored pair.
+///
+/// A later version of the same writer inherits the lease, unless its TTL is shorter: the writer may
+/// have crashed after it sent that version, and before it stored it.
+fn ends_lease(stored: &SlotContent, new: &RawRecord) -> bool {
+    let Some(old) = &stored.raw else {
+        return false;
+    };
+
+    let ttl = new
+        .issued()
+        .map(|issued| Duration::from_secs(new.end().secs_since(issued)));
+    let is_successor =
+        old.author() == new.author() && ttl >= stored.entry.lease_ttl && !new.is_tombstone();
+    version_order(old, new).is_ne() && !is_successor
 }
 
 #[cfg(test)]

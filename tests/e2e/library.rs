@@ -11,6 +11,7 @@ mod docs;
 mod examples;
 mod failures;
 mod hostile_repair;
+mod hostile_votes;
 mod imports;
 mod joining;
 mod key_value;

@@ -289,7 +289,7 @@ impl<A: Address> Kademlia<A> {
         Task::FindValue(FindValueTask::new(request, read, defence, policy, voters))
     }
 
-    /// Lets a read that lacks its quorum ask all nodes that count for the quorum.
+    /// Lets a query that lacks its quorum ask all nodes that count for the quorum.
     fn add_known_nodes(&mut self, handle: Handle) {
         let late = self.late_storing_nodes();
         let contacts = self.table.contacts().map(|entry| Seed {
@@ -514,7 +514,19 @@ impl<A: Address> Kademlia<A> {
         let found = self
             .queries
             .find(|query| query.id == Some(id) && query.is_awaited());
-        if let Some(handle) = found {
+        let Some(handle) = found else {
+            return;
+        };
+
+        // The version may have reached its holders, and would end the lease of its predecessor. So the
+        // write goes on, without an event, and takes its own lease.
+        let has_capacity = self.queries.len() <= self.config.max_queries.saturating_mul(2)
+            && self.may_continue_in_background(handle);
+        let query = &mut self.queries[handle];
+        if has_capacity && query.owes_lease() {
+            query.id = None;
+            query.is_reported = true;
+        } else {
             self.remove_query(handle);
         }
     }

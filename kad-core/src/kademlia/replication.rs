@@ -51,6 +51,8 @@ impl<A: Address> Kademlia<A> {
     /// progress, records that are still due wait for the next scan, or they would be sent again
     /// immediately.
     pub(super) fn continue_scan(&mut self, has_progress: bool) {
+        self.refetch_outdated();
+
         self.replication.more_due &= has_progress;
         if !self.replication.more_due
             || self.replication.is_scanning
@@ -141,10 +143,9 @@ impl<A: Address> Kademlia<A> {
         for record in &done.expiring {
             self.emit(Event::RepublishDue(record.clone()));
         }
+        self.replication.outdated.extend(&done.outdated);
+
         // Records beyond the capacity are due again soon.
-        for &slot in done.outdated.iter().take(self.republish_capacity()) {
-            self.refetch(slot);
-        }
         for record in done.unplaced.iter().take(self.republish_capacity()) {
             self.republish_single(record.clone());
         }
@@ -152,6 +153,16 @@ impl<A: Address> Kademlia<A> {
             self.replication.postpone_scan(self.now.monotonic);
         }
         self.continue_scan(done.records > 0 || !done.unplaced.is_empty());
+    }
+
+    /// Gives outdated leases all queries except the query for records that expire soon.
+    fn refetch_outdated(&mut self) {
+        while self.republish_capacity() > 1 {
+            let Some(slot) = self.replication.outdated.pop_first() else {
+                break;
+            };
+            self.refetch(slot);
+        }
     }
 
     /// Reads a leased record of which another node has published a newer version. The read repair

@@ -459,6 +459,10 @@ impl<A: Address> Put<A> {
     /// if they leave the write without a quorum.
     fn judge(&mut self, stored: Stored<A>, cx: &mut Context<'_>) -> Next<A> {
         match stored.leased {
+            // The deadline has passed while the local store was still writing the lease.
+            None if self.is_blind && self.takes_lease() && !stored.holders.is_empty() => {
+                return Err(PutErrorKind::StoreFailed);
+            }
             None | Some(Verdict::Stored | Verdict::Unchanged) => {}
             Some(Verdict::Stale { current } | Verdict::Conflict { current }) => {
                 return self.outbid(current, cx.now);
@@ -565,7 +569,11 @@ impl<A: Address> Put<A> {
             Ok(_) => self.replaces_lease() && self.was_leased,
             // The version spreads when the partition ends, and ends the lease of its predecessor.
             // Without a new lease, the key would lose both values.
-            Err(error) if self.is_blind && is_partitioned(error) => false,
+            Err(PutErrorKind::QuorumNotMet { replicas, .. })
+                if self.is_blind && replicas.is_partitioned() =>
+            {
+                false
+            }
             Err(_) => self.takes_lease() && self.attempts > 0 && !self.was_leased,
         };
         if !ends_lease {
@@ -588,11 +596,6 @@ impl<A: Address> Put<A> {
         self.state = state;
         Step::Do(action)
     }
-}
-
-/// Whether a write has missed its majority while nodes did not answer.
-fn is_partitioned(error: &PutErrorKind) -> bool {
-    matches!(error, PutErrorKind::QuorumNotMet { replicas, .. } if replicas.unreachable > 0 && replicas.check(None).is_err())
 }
 
 /// Whether a blind write lacks a read quorum of acknowledgements from nodes that would know a newer

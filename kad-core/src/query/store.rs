@@ -20,12 +20,12 @@ use crate::query::outcome::Stored;
 use crate::query::task::{
     InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
 };
-use crate::quorum::{MIN_VOTING_SUBNETS, Reason, Vote, Voters, Wait, majority};
+use crate::quorum::{Reason, Vote, Voters, Wait, majority};
 use crate::record::{Kind, Record};
 use crate::replication::replicas::{Next, Payload, Replicas};
 use crate::replication::{PlacementPolicy, holders};
 use crate::routing::density::SybilDefence;
-use crate::{Address, Contact, Event, Key, NodeId, RecordError, StoreReply, Verdict};
+use crate::{Address, Contact, Event, Key, NodeId, StoreReply};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
@@ -54,6 +54,8 @@ pub(crate) struct StoreTask<A> {
     voters: Voters,
     /// Whether the lookup has found the closest nodes.
     knows_closest: bool,
+    /// Whether all known nodes were added to the lookup.
+    has_all_seeds: bool,
     defence: SybilDefence,
 }
 
@@ -95,6 +97,7 @@ impl<A: Address> StoreTask<A> {
             is_contested: false,
             voters: Voters::new(policy.kind, policy.k),
             knows_closest: false,
+            has_all_seeds: false,
         }
     }
 
@@ -137,6 +140,14 @@ impl<A: Address> StoreTask<A> {
 
     const fn takes_lease(&self) -> bool {
         matches!(self.reason, StoreReason::Publish { republish: true })
+    }
+
+    /// [`Query::owes_lease`](super::Query::owes_lease).
+    pub(crate) fn owes_lease(&self) -> bool {
+        self.is_blind
+            && self.takes_lease()
+            && self.local == LocalOp::NotStarted
+            && self.replicas.len() > 0
     }
 
     /// Whether the local store has acknowledged the record and its next due time.
@@ -208,14 +219,9 @@ impl<A: Address> StoreTask<A> {
             .find(|peer| !self.replicas.contains(peer.id) && lookup.is_among_closest(peer.id))
     }
 
-    /// Whether the local replica has yet to be written, and may be. A blind write first needs the
-    /// verdict of a peer. Otherwise the failed put of a node that is cut off, or whose clock is
-    /// ahead, would stay in its store and replace acknowledged values later.
+    /// Whether the local replica has yet to be written, and may be.
     fn may_write_locally(&self) -> bool {
-        let wrong_clock = Verdict::Refused(RecordError::FromTheFuture);
-        let mut verdicts = self.replicas.verdicts();
-        self.local == LocalOp::NotStarted
-            && (!self.is_blind || verdicts.any(|(_, verdict)| verdict != wrong_clock))
+        self.local == LocalOp::NotStarted && (!self.is_blind || self.replicas.has_reached_peer())
     }
 
     /// Whether the local replica is written before the closest nodes have answered.
@@ -245,23 +251,12 @@ impl<A: Address> StoreTask<A> {
         })
     }
 
-    /// Whether this node is a holder beside the results of a finished lookup. Where subnets vote,
-    /// the ids of one subnet cannot displace this node.
+    /// Whether this node is a holder beside the results of a finished lookup.
     fn is_holder(&self, lookup: &Lookup<A>) -> bool {
-        let Some(holder_id) = self.policy.holder_id else {
-            return false;
-        };
-        let own = holder_id.distance(lookup.target());
-        let results: Vec<_> = lookup.results().collect();
-        let closer = results
-            .iter()
-            .filter(|peer| peer.id.distance(lookup.target()) < own);
-
-        if holders::count(results.iter(), self.policy.kind) + 1 >= MIN_VOTING_SUBNETS {
-            holders::count(closer, self.policy.kind) < self.wanted
-        } else {
-            closer.count() < self.wanted
-        }
+        self.policy.holder_id.is_some_and(|id| {
+            holders::local_rank(id, lookup.target(), lookup.results(), self.policy.kind)
+                < self.wanted
+        })
     }
 
     /// The k closest are known: those that do not have the record get it, the local store included.
@@ -297,6 +292,13 @@ impl<A: Address> StoreTask<A> {
         if !idle || needs_late_peer || self.local == LocalOp::Pending || awaits_schedule {
             return QueryAction::Wait;
         }
+
+        // Like the read that it replaces, a blind write tries all known nodes before it fails.
+        if self.is_blind && !self.has_all_seeds && self.lacks_answers(lookup) {
+            self.has_all_seeds = true;
+            return QueryAction::AddKnownNodes;
+        }
+
         let is_leased =
             self.reason == StoreReason::Republish || self.takes_lease() && self.is_stored_locally();
         if is_leased && self.schedule == LocalOp::NotStarted {
@@ -312,6 +314,14 @@ impl<A: Address> StoreTask<A> {
         } else {
             QueryAction::Finish
         }
+    }
+
+    /// Whether the write has no majority, and some nodes have not answered.
+    fn lacks_answers(&self, lookup: &Lookup<A>) -> bool {
+        let tally = self
+            .replicas
+            .tally(&self.voters, Some(lookup), true, |_| true);
+        tally.replica_count().is_partitioned()
     }
 
     /// A part of the result radius is known: the nodes in it store the record too.

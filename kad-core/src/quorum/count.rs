@@ -122,6 +122,11 @@ impl ReplicaCount {
         self.cause
             .take_if(|cause| cause.reason == super::Reason::NewerVersion);
     }
+
+    /// Whether a write has missed its majority while nodes did not answer.
+    pub(crate) fn is_partitioned(&self) -> bool {
+        self.unreachable > 0 && self.check(None).is_err()
+    }
 }
 
 impl fmt::Display for ReplicaCount {

@@ -6,11 +6,8 @@ use alloc::vec::Vec;
 
 use super::{Cause, Reason, ReplicaCount, Shortfall, majority, read_quorum, write_quorum};
 use crate::limits::source::Source;
-use crate::replication::holders;
+use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
 use crate::{Address, Contact, Distance, Key, Kind, NetworkKind, NodeId, Verdict};
-
-/// Subnets vote from this number on: three honest subnets are a majority beside a hostile subnet.
-pub(crate) const MIN_VOTING_SUBNETS: usize = 4;
 
 /// The most peers that a query remembers, well above the candidates of its lookup. A further peer
 /// counts only while it is a candidate.

@@ -17,7 +17,10 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::{Address, Contact, Distance, Key, NetworkKind};
+use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId};
+
+/// Subnets vote from this number on: three honest subnets are a majority beside a hostile subnet.
+pub(crate) const MIN_VOTING_SUBNETS: usize = 4;
 
 /// Sorts nodes into the order in which they hold the records under a key: by distance in a
 /// cluster, and spread across subnets (IPv4 /24, IPv6 /48) in an open network. A
@@ -71,6 +74,25 @@ pub(crate) fn count<'a, A: Address + 'a>(
     nodes.filter(counts).count()
 }
 
+/// The number of these peers that come before this node as holders of a key. Where subnets vote,
+/// the ids of one subnet count once, and so cannot displace this node.
+pub(crate) fn local_rank<A: Address>(
+    local: NodeId,
+    key: Key,
+    peers: impl Iterator<Item = Contact<A>>,
+    kind: NetworkKind,
+) -> usize {
+    let peers: Vec<_> = peers.collect();
+    let own = local.distance(key);
+    let closer = peers.iter().filter(|peer| peer.id.distance(key) < own);
+
+    if count(peers.iter(), kind) + 1 >= MIN_VOTING_SUBNETS {
+        count(closer, kind)
+    } else {
+        closer.count()
+    }
+}
+
 /// The turns that each subnet has taken, as bits. All nodes after the 64th of a subnet share
 /// the last turn.
 #[derive(Default)]
@@ -99,7 +121,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::NodeId;
 
     /// Nodes with these subnets, at growing distances from the key zero.
     fn nodes(subnets: &[u8]) -> Vec<Contact<SocketAddr>> {

@@ -43,10 +43,6 @@ use crate::{
 /// reported next time.
 const MAX_EXPIRING: usize = 64;
 
-/// Records of one region of which holders have newer versions than this node; further ones are
-/// found next time.
-const MAX_OUTDATED: usize = 64;
-
 /// Bytes of the records of a page, which is in memory until its holders have answered. Sent once,
 /// they take a second over an uplink of 10 Mbit/s.
 const MAX_PAGE_BYTES: usize = 1 << 20;
@@ -108,7 +104,8 @@ enum Origin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     /// The local store leases the records of the application. They are due again soon, until enough
-    /// nodes have accepted them, even if the query ends early.
+    /// nodes have accepted them, even if the query ends early. A blind write takes its leases
+    /// later, while it is sending.
     Leasing,
     LookingUp,
     /// The local store is asked for a page next.
@@ -134,7 +131,7 @@ pub(crate) struct Republish {
     /// Signed records that expire before they are due again and that only their owner can sign
     /// again, at most [`MAX_EXPIRING`].
     pub(crate) expiring: Vec<Record>,
-    /// Records of which most holders have a newer version, at most [`MAX_OUTDATED`].
+    /// Records of which most holders have a newer version, from at most [`MAX_PAGES`] pages.
     pub(crate) outdated: Vec<Slot>,
     /// Whether the local store failed to write due times, so that published records are still due.
     pub(crate) has_store_failed: bool,
@@ -251,6 +248,7 @@ impl<A: Address> Publish<A> {
             .all(|placed| match placed.progress {
                 Progress::Unassigned => false,
                 Progress::NeedsLookup => true,
+                Progress::Assigned if self.lacks_lease(placed) => false,
                 Progress::Assigned | Progress::Written => {
                     let tally = placed
                         .replicas
@@ -277,6 +275,10 @@ impl<A: Address> Publish<A> {
         let values = payloads
             .map(|payload| (payload.key(), payload.expiry()))
             .collect();
+        let is_first = indexes
+            .iter()
+            .any(|&index| self.lacks_lease(&records[index]));
+
         self.storing = indexes;
         match self.origin {
             // A batch has either records or keys.
@@ -292,9 +294,41 @@ impl<A: Address> Publish<A> {
             Origin::Application { republish: true } | Origin::Due(_) => QueryAction::PutLeased {
                 entries,
                 when,
-                is_first: self.state == State::Leasing,
+                is_first,
             },
         }
+    }
+
+    /// Whether a record is to become a lease, and the local store has not replied about it.
+    const fn lacks_lease(&self, placed: &PlacedRecord<A>) -> bool {
+        matches!(self.origin, Origin::Application { republish: true })
+            && placed.replicas.local_verdict.is_none()
+    }
+
+    /// [`Query::owes_lease`](crate::query::Query::owes_lease).
+    pub(crate) fn owes_lease(&self) -> bool {
+        let mut records = self.placement.records.iter();
+        self.state == State::Sending && records.any(|placed| self.lacks_lease(placed))
+    }
+
+    fn may_write_locally(&self, placed: &PlacedRecord<A>) -> bool {
+        !self.placement.is_blind || placed.replicas.has_reached_peer()
+    }
+
+    /// Writes the next records of the application to the local store as leases.
+    fn take_leases(&mut self) -> Option<QueryAction<A>> {
+        if !self.storing.is_empty() {
+            return None;
+        }
+
+        let records = self.placement.records.iter().enumerate();
+        let ready = records
+            .filter(|(_, placed)| self.lacks_lease(placed) && self.may_write_locally(placed));
+        let indexes: Vec<usize> = ready.map(|(index, _)| index).take(MAX_RECORDS).collect();
+        if indexes.is_empty() {
+            return None;
+        }
+        Some(self.store(indexes, NextRepublish::Retry))
     }
 
     /// Whether the local store has to write a record once all of its nodes have replied.
@@ -302,7 +336,9 @@ impl<A: Address> Publish<A> {
         match self.origin {
             Origin::Application { republish: true } => placed.replicas.is_stored_locally(),
             Origin::Application { republish: false } => {
-                placed.replicas.is_local_holder && placed.replicas.local_verdict.is_none()
+                placed.replicas.is_local_holder
+                    && placed.replicas.local_verdict.is_none()
+                    && self.may_write_locally(placed)
             }
             Origin::Due(_) => true,
         }
@@ -378,7 +414,7 @@ impl<A: Address> Publish<A> {
                     .filter(|placed| placed.replicas.is_outdated(&self.placement.policy));
                 due.outdated
                     .extend(outdated.map(|placed| placed.payload.slot()));
-                due.outdated.truncate(MAX_OUTDATED);
+
                 self.placement.clear();
                 self.state = if due.pages < MAX_PAGES {
                     State::Loading
@@ -472,13 +508,8 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 _ if self.reading.is_some() => return QueryAction::Wait,
                 State::Leasing if !self.storing.is_empty() => return QueryAction::Wait,
                 State::Leasing => {
-                    let records = self.placement.records.iter().enumerate();
-                    let unasked =
-                        records.filter(|(_, placed)| placed.replicas.local_verdict.is_none());
-                    let indexes: Vec<usize> =
-                        unasked.map(|(index, _)| index).take(MAX_RECORDS).collect();
-                    if !indexes.is_empty() {
-                        return self.store(indexes, NextRepublish::Retry);
+                    if let Some(action) = self.take_leases() {
+                        return action;
                     }
                     self.state = State::LookingUp;
                 }
@@ -524,7 +555,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 }
                 State::Reading => return QueryAction::Wait,
                 State::Sending => {
-                    if let Some(action) = self.write_settled() {
+                    if let Some(action) = self.take_leases().or_else(|| self.write_settled()) {
                         return action;
                     }
                     // All needed values are read before any is sent, so that they share STOREs.
@@ -598,15 +629,19 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             due.records += storing.len() as u64;
         }
         for (index, verdict) in storing.into_iter().zip(reply.verdicts()) {
-            let Some(placed) = self.placement.records.get_mut(index) else {
+            let Some(placed) = self.placement.records.get(index) else {
                 continue;
             };
+            // A new lease still needs the write of its next due time.
+            let is_new_lease = self.lacks_lease(placed);
+
+            let placed = &mut self.placement.records[index];
             placed.replicas.on_local_verdict(Some(verdict));
             if matches!(self.origin, Origin::Application { republish: false })
                 && verdict.needs_other_holder()
             {
                 self.placement.assign_to_next(index);
-            } else if placed.is_settled() {
+            } else if placed.is_settled() && !is_new_lease {
                 placed.progress = Progress::Written;
             }
         }
@@ -645,7 +680,10 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let has_outcome = |placed: &PlacedRecord<A>| {
             placed.replicas.has_outcome() || placed.progress == Progress::NeedsLookup
         };
-        let has_result = records.is_empty() || records.iter().any(has_outcome);
+        // A blind write without any verdict has skipped the local store. Its puts decide what follows.
+        let has_skipped_store =
+            self.placement.is_blind && self.placement.policy.holder_id.is_some();
+        let has_result = has_skipped_store || records.is_empty() || records.iter().any(has_outcome);
         let outcome = has_result.then_some(outcome::StoredMany { placements });
         Some(Event::StoredMany(end.with(outcome)))
     }

@@ -283,6 +283,15 @@ impl<A: Address> Replicas<A> {
         }
     }
 
+    /// Whether a peer has sent a verdict, and has not objected to this node's clock.
+    ///
+    /// A blind write changes the local store only then. Otherwise the failed put of a node that is
+    /// cut off, or whose clock is ahead, would stay there and replace acknowledged values later.
+    pub(crate) fn has_reached_peer(&self) -> bool {
+        let wrong_clock = Verdict::Refused(RecordError::FromTheFuture);
+        self.verdicts().any(|(_, verdict)| verdict != wrong_clock)
+    }
+
     fn has_local_replica(&self) -> bool {
         self.is_local_holder && self.is_stored_locally()
     }

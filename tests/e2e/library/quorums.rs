@@ -1,30 +1,24 @@
 //! The quorum rule among whole nodes, in virtual time with a round trip of 100 ms.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use kad_core::Verdict;
-use kad_core::protocol::{Coverage, Found, Rejection, Request, Response, Want};
-use kad_core::record::next_key_value;
-use kad_net::wire::{Codec, Scope};
-use kad_net::{Reply as _, Transport as _};
 use kad_node::operations::KeyOutcome;
 use kad_node::testing::{self, Network};
 use kad_node::{
-    Builder, Change, Contact, Decision, Entry, Key, Kind, NetworkKind, Node, NodeId, Record,
-    RecordError, RecordOrigin, RecordType as _, Stored, Validator, topic_key,
+    Builder, Change, Decision, Entry, Kind, NetworkKind, Node, RecordOrigin, RecordType as _,
+    Stored, Validator, topic_key,
 };
 
 use super::operations::assert_fails;
 use super::operations::drivers::{
     KINDS, LATENCY, Note, Read, Write, address, builder, describe, get, put,
 };
-use crate::support::{HOUR, MINUTE, contact, keypair, leases, noise, replicas, socket};
+use crate::support::{HOUR, MINUTE, keypair, leases, noise, replicas, socket};
 
 const TYPED: Kind = Kind::Application(Note::ID);
 
 /// A validator that is a function.
-struct Rule(fn(&Entry, RecordOrigin) -> Decision);
+pub(super) struct Rule(pub(super) fn(&Entry, RecordOrigin) -> Decision);
 
 impl Validator for Rule {
     async fn validate(&self, entry: &Entry, origin: RecordOrigin) -> Decision {
@@ -82,7 +76,7 @@ async fn assert_writes_fail(node: &Node, cause: &str) {
 }
 
 /// Checks that `reader` finds a new record of each kind. Returns the fewest replicas.
-async fn put_and_get(writer: &Node, reader: &Node, name: &str) -> usize {
+pub(super) async fn put_and_get(writer: &Node, reader: &Node, name: &str) -> usize {
     let mut fewest = usize::MAX;
     for kind in KINDS {
         fewest = fewest.min(put(writer, Write::new(kind, name)).await.unwrap());
@@ -404,6 +398,24 @@ fn a_failed_put_makes_the_node_join_again_without_its_backoff() {
 }
 
 #[test]
+fn a_put_that_lacks_its_quorum_uses_a_peer_that_has_appeared_meanwhile() {
+    testing::run(4, async |network| {
+        let first = start(&network, 1, cluster()).await.remove(0);
+
+        // Nodes that join at the same moment miss each other for a few seconds.
+        let joining = || cluster().bootstrap(socket(&first));
+        let writer = network.spawn_at(address(0), joining()).await.unwrap();
+        let peer = network.spawn_at(address(1), joining()).await.unwrap();
+        network.sleep(15 * LATENCY).await;
+        network.crash(&first).await;
+
+        let (stored, pong) = tokio::join!(writer.put("a", "a"), peer.ping(writer.local().clone()));
+        pong.unwrap();
+        assert_eq!(stored.unwrap().holders[0].id, peer.id());
+    });
+}
+
+#[test]
 fn a_restarted_node_counts_again_within_a_second() {
     testing::run(5, async |network| {
         let mut nodes = start(&network, 2, cluster()).await;
@@ -545,211 +557,5 @@ fn no_operation_fails_after_40_percent_of_120_nodes_have_died() {
                 Ok(Read::confirmed("before"))
             );
         }
-    });
-}
-
-#[test]
-#[ignore = "slow: .ci/long slow"]
-fn the_120_servers_in_one_subnet_get_quorums_of_nodes_also_beside_a_stranger() {
-    testing::run(11, async |network| {
-        network.set_latency(LATENCY..=LATENCY);
-        let host = |number| SocketAddr::from(([21, 0, 0, number], 4000));
-        let mut nodes = vec![network.spawn_at(host(1), builder()).await.unwrap()];
-        for number in 2..=120 {
-            let node = network
-                .spawn_at(host(number), builder().bootstrap(host(1)))
-                .await
-                .unwrap();
-            node.joined().await.unwrap();
-            nodes.push(node);
-        }
-
-        for round in ["alone", "beside a stranger"] {
-            network.sleep(MINUTE).await;
-            for (number, group) in nodes.chunks(6).enumerate() {
-                let replicas =
-                    put_and_get(&group[0], &group[1], &format!("{round} {number}")).await;
-                assert!(replicas > 10, "{round}: {replicas}");
-
-                let stored = group[2]
-                    .put(format!("shared {}", number % 4), round)
-                    .await
-                    .unwrap();
-                let pair = group[3]
-                    .get(format!("shared {}", number % 4))
-                    .await
-                    .unwrap()
-                    .unwrap();
-                assert_eq!((pair.version, pair.is_confirmed), (stored.version, true));
-            }
-            let refusal = Verdict::Refused(RecordError::Denied);
-            hostile_ids(&network, &nodes, Key::default(), 1, refusal, None).await;
-        }
-    });
-}
-
-/// Starts ids next to a key at one address. They name each other, answer each STORE with `verdict`,
-/// and each FIND_VALUE for its slot with `record`.
-async fn hostile_ids(
-    network: &Network,
-    victims: &[Node],
-    key: Key,
-    count: u16,
-    verdict: Verdict,
-    record: Option<Record>,
-) {
-    let [a, b, c, _] = key.to_limbs();
-    let ids = Vec::from_iter((0..count).map(|number| {
-        let address = SocketAddr::from(([66, 0, 0, 1], 4000 + number));
-        Contact::new(NodeId::from_limbs([a, b, c, number.into()]), address)
-    }));
-
-    for (index, own) in ids.iter().enumerate() {
-        let transport = std::sync::Arc::new(network.add_transport(own.id, own.address));
-        let codec = Codec::new(victims[0].rules().clone(), Scope::Any);
-        let now = network.now();
-        let ping = codec.encode_request(now, false, &Request::Ping).unwrap();
-        let others = Vec::from_iter(ids.iter().skip(index + 1).take(25).copied());
-        let record = record.clone();
-        let server = transport.clone();
-
-        tokio::spawn(async move {
-            while let Some(inbound) = server.accept().await {
-                let closer = others.clone();
-                let response = match codec.decode_request(now, inbound.frame).unwrap().request {
-                    Request::Ping => Response::Pong {
-                        unix: now,
-                        observed: inbound.from.address,
-                        version: None,
-                    },
-                    Request::FindNode { .. } => Response::Nodes {
-                        closer,
-                        peer_record: None,
-                    },
-                    Request::FindValue(query) => {
-                        let is_wanted = |record: &Record| {
-                            (record.key(), record.kind()) == (query.key, query.kind)
-                        };
-                        let in_form = |record: Record| match query.want {
-                            Want::Digest => Found::Digest {
-                                version: record.version(),
-                                digest: record.digest(),
-                            },
-                            Want::Record | Want::Replica => Found::Record(record),
-                        };
-                        let found = Vec::from_iter(record.clone().filter(is_wanted).map(in_form));
-                        Response::Values {
-                            found,
-                            next: None,
-                            coverage: Coverage::Full,
-                            closer,
-                        }
-                    }
-                    Request::Store { entries, .. } => Response::Stored {
-                        verdicts: vec![verdict; entries.len()],
-                        closer,
-                    },
-                    _ => Response::Rejected(Rejection::Unsupported),
-                };
-                inbound
-                    .reply
-                    .send(codec.encode_response(now, &response).unwrap())
-                    .await;
-            }
-        });
-        if index == 0 {
-            for victim in victims {
-                transport
-                    .request(&contact(victim), ping.clone())
-                    .await
-                    .unwrap();
-            }
-        }
-    }
-    network.sleep(Duration::from_secs(1)).await;
-}
-
-/// A version of the pair `a` that a stranger signs now.
-fn pair(node: &Node, value: &str) -> Record {
-    let version = next_key_value(
-        None,
-        b"a",
-        Some(value.as_bytes()),
-        HOUR,
-        node.rules(),
-        node.now(),
-    );
-    Record::key_value(&keypair(1), &version, node.rules(), node.now()).unwrap()
-}
-
-#[test]
-fn the_ids_of_one_address_neither_fail_writes_nor_confirm_stale_reads() {
-    attack_by_votes(&[(3, 25)]);
-}
-
-#[test]
-#[ignore = "slow: .ci/long slow"]
-fn the_ids_of_one_address_decide_nothing_whatever_their_number() {
-    attack_by_votes(&[(3, 5), (3, 100), (5, 40), (12, 100)]);
-}
-
-/// Tries each verdict with these numbers of honest nodes and of hostile ids.
-fn attack_by_votes(sizes: &[(usize, u16)]) {
-    let verdicts = [
-        Verdict::Stored,
-        Verdict::RateLimited,
-        Verdict::Stale { current: u64::MAX },
-        Verdict::Outlived {
-            expiry: kad_node::UnixTime::from_secs(u64::MAX),
-        },
-        Verdict::Unchecked,
-        Verdict::Refused(RecordError::Denied),
-        Verdict::Refused(RecordError::UnknownKind),
-    ];
-    for &(honest, ids) in sizes {
-        for verdict in verdicts {
-            testing::run(12, async |network| {
-                let nodes = start(&network, honest, builder()).await;
-                let stale = pair(&nodes[0], "stale");
-                hostile_ids(&network, &nodes, stale.key(), ids, verdict, Some(stale)).await;
-
-                for writer in &nodes[..3] {
-                    put_and_get(writer, &nodes[honest - 1], "a").await;
-                    writer.signed().put("swap", "x").expected(0).await.unwrap();
-                    let bulk = writer.immutable().put_many(["a", "b"]).await.unwrap();
-                    assert_eq!(bulk.failed, 0, "{honest} nodes, {ids} ids, {verdict:?}");
-                }
-
-                network.partition(&nodes[1..]);
-                assert!(!nodes[0].get("a").await.unwrap().unwrap().is_confirmed);
-            });
-        }
-    }
-}
-
-#[test]
-fn one_id_with_a_version_that_validators_postpone_blocks_no_key() {
-    testing::run(13, async |network| {
-        let epochs = Rule(|entry, _| {
-            if entry.value == "epoch 999" {
-                Decision::Later
-            } else {
-                Decision::Accept
-            }
-        });
-        let nodes = start(&network, 25, builder().validator(epochs)).await;
-        let future = pair(&nodes[0], "epoch 999");
-        hostile_ids(
-            &network,
-            &nodes,
-            future.key(),
-            1,
-            Verdict::Stored,
-            Some(future),
-        )
-        .await;
-
-        assert_eq!(nodes[0].get("a").await.unwrap(), None);
-        put_and_get(&nodes[0], &nodes[1], "a").await;
     });
 }

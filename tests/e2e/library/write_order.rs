@@ -1,16 +1,16 @@
 //! A put of a pair does not read first, and still follows each write that was acknowledged before.
 
 use futures::future::join_all;
-use kad_core::record::next_key_value;
+use kad_core::record::{chosen_key, next_key_value};
 use kad_node::testing::{self, Network};
-use kad_node::{NetworkKind, Node, Record};
+use kad_node::{ModePolicy, NetworkKind, Node, Record};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::operations::drivers::{LATENCY, address};
 use super::quorums::start;
-use crate::support::{HOUR, MINUTE, keypair, socket};
+use crate::support::{HOUR, MINUTE, keypair, leases, replicas, socket};
 
 async fn assert_value(reader: &Node, value: &str, context: &str) {
     let pair = reader.get("key").await.unwrap().expect(context);
@@ -157,6 +157,63 @@ fn a_put_that_fails_in_a_partition_leaves_its_key_with_a_writer() {
 }
 
 #[test]
+fn a_put_that_is_dropped_before_its_first_answer_leaves_its_key_with_a_writer() {
+    // A large batch looks up its region first.
+    for (count, patience) in [(1, LATENCY), (600, 3 * LATENCY)] {
+        testing::run(8, async |network| {
+            let nodes = start(&network, 2, Node::builder()).await;
+            let put = nodes[0].put_many((0..count).map(|number| (number.to_string(), "value")));
+            tokio::time::timeout(patience, put).await.unwrap_err();
+
+            network.sleep(MINUTE).await;
+            assert_eq!(leases(&nodes[0]).await.len(), count);
+        });
+    }
+}
+
+#[test]
+fn a_writer_that_crashes_during_an_update_republishes_the_new_value() {
+    testing::run(9, async |network| {
+        let nodes = start(&network, 3, Node::builder()).await;
+        nodes[0].put("key", "old").await.unwrap();
+        let update = tokio::spawn(nodes[0].put("key", "new"));
+        network.sleep(LATENCY + LATENCY / 2).await;
+        network.crash(&nodes[0]).await;
+        update.await.unwrap().unwrap_err();
+
+        let _writer = network.restart(&nodes[0]).await.unwrap();
+        for _ in 0..18 {
+            network.suspend(12 * HOUR);
+            network.sleep(2 * MINUTE).await;
+        }
+        assert_value(&nodes[1], "new", "after nine days").await;
+    });
+}
+
+#[test]
+fn one_republication_ends_all_leases_that_another_writer_has_deleted() {
+    testing::run(10, async |network| {
+        let servers = start(&network, 2, Node::builder()).await;
+        let client = start(&network, 1, Node::builder().mode(ModePolicy::Client))
+            .await
+            .remove(0);
+        let keys = || (0..100).map(|number| number.to_string());
+        client
+            .put_many(keys().map(|key| (key, "value")))
+            .await
+            .unwrap();
+        for key in keys() {
+            servers[0].delete(key).await.unwrap();
+        }
+        assert_eq!(leases(&client).await.len(), 100);
+
+        network.suspend(36 * HOUR);
+        network.sleep(3 * MINUTE).await;
+        assert_eq!(leases(&client).await, []);
+    });
+}
+
+#[test]
 fn a_put_that_all_peers_refuse_for_its_clock_leaves_nothing() {
     testing::run(6, async |network| {
         let nodes = start(&network, 3, Node::builder()).await;
@@ -168,6 +225,36 @@ fn a_put_that_all_peers_refuse_for_its_clock_leaves_nothing() {
         network.sleep(3 * HOUR).await;
         assert_value(&nodes[0], "right", "after the wrong time has passed").await;
     });
+}
+
+#[test]
+fn a_bulk_write_stays_in_the_local_store_only_if_it_has_reached_a_peer() {
+    for ttl in [None, Some(HOUR)] {
+        testing::run(7, async |network| {
+            let nodes = start(&network, 3, Node::builder()).await;
+            let writer = &nodes[0];
+            let write = || {
+                let pairs = (0..600).map(|number| (number.to_string(), "value"));
+                writer.put_many(pairs).ttl(ttl).on_outcome(drop)
+            };
+
+            network.set_clock_offset(writer, 3600);
+            assert_eq!(write().await.unwrap().failed, 600);
+            network.set_clock_offset(writer, 0);
+
+            network.disconnect(writer);
+            assert_eq!(write().await.unwrap().failed, 600);
+            assert_eq!(leases(writer).await, []);
+            network.reconnect(writer);
+            network.sleep(5 * MINUTE).await;
+            assert_eq!(replicas(&nodes, chosen_key(b"0")).await, 0);
+
+            network.crash(&nodes[2]).await;
+            assert_eq!(write().await.unwrap().failed, 0);
+            assert_eq!(leases(writer).await.len(), ttl.map_or(600, |_| 0));
+            assert_eq!(replicas(&nodes[..2], chosen_key(b"0")).await, 2);
+        });
+    }
 }
 
 #[test]

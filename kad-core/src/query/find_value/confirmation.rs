@@ -178,12 +178,29 @@ impl<A: Address> FindValueTask<A> {
                 vote => poll.cast(peer, vote),
             }
         }
-        poll.local = self.policy.holder_id.map(|id| match self.local_answer {
-            Some(coverage) if has_ended || is_near(id) => self.vote(None, coverage, evidence),
-            Some(_) => Vote::Pending,
-            None => Vote::No(Reason::Failing),
-        });
+        poll.local = self
+            .policy
+            .holder_id
+            .map(|id| self.local_vote(id, lookup, evidence));
         poll.tally(self.request.kind, self.policy.k, has_ended)
+    }
+
+    /// The vote of the local store. Its records end a read early only if this node is a holder.
+    fn local_vote(&self, id: NodeId, lookup: &Lookup<A>, evidence: Evidence) -> Vote {
+        let Some(coverage) = self.local_answer else {
+            return Vote::No(Reason::Failing);
+        };
+        let vote = self.vote(None, coverage, evidence);
+        if vote == Vote::Pending || evidence != Evidence::Records {
+            return vote;
+        }
+
+        let rank = holders::local_rank(id, lookup.target(), lookup.candidates(), self.policy.kind);
+        if rank < self.policy.k {
+            vote
+        } else {
+            Vote::Pending
+        }
     }
 
     /// The vote of a node that has answered; `None` is this node.

@@ -298,6 +298,7 @@ fn a_quorum_counts_only_holders_among_the_closest_nodes() {
     let defence = SybilDefence::new(key, 4, None);
     let mut task = client_read(request, Read::Quorum, defence);
     task.policy.holder_id = Some(holder_id);
+    task.policy.k = 4;
     task.policy.quorum = Some(2);
     let hold = |task: &mut FindValueTask<u32>, from: Option<u64>| {
         let digest = Found::Digest {

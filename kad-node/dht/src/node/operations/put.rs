@@ -36,7 +36,8 @@ use crate::{Node, NodeError, Stored};
 /// Setting an option after the first poll panics.
 ///
 /// # Cancel safety
-/// Dropping the future cancels the requests in flight. Some nodes may have stored the record.
+/// Dropping the future cancels the requests in flight. Some nodes may have stored the record, so a
+/// record that was sent still becomes a lease if it is to be republished.
 #[must_use = "a write does nothing until it is awaited or spawned"]
 pub struct Put<K> {
     write: Lazy<'static, Arguments, BoxFuture<'static, Result<Stored, NodeError>>>,

@@ -1,0 +1,283 @@
+//! One subnet has one vote, however many ids it places next to a key.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use kad_core::Verdict;
+use kad_core::protocol::{Coverage, FindValue, Found, Rejection, Request, Response, Want};
+use kad_core::record::next_key_value;
+use kad_net::wire::{Codec, Scope};
+use kad_net::{Reply as _, Transport as _};
+use kad_node::testing::{self, Network};
+use kad_node::{Contact, Decision, Key, Node, NodeId, Record, RecordError};
+
+use super::operations::drivers::{LATENCY, builder};
+use super::quorums::{Rule, put_and_get, start};
+use crate::support::{HOUR, MINUTE, contact, keypair};
+
+/// How hostile ids answer FIND_VALUE.
+#[derive(Clone)]
+enum Reads {
+    Empty,
+    /// With this record, if it belongs to the slot.
+    Replica(Record),
+    /// With the digest of a version that does not exist. The request for that version gets an empty
+    /// answer, just before its timeout.
+    FalseDigest,
+}
+
+impl Reads {
+    async fn answer(&self, query: FindValue) -> Option<Found> {
+        match (self, query.want) {
+            (Self::Empty, _) => None,
+            (Self::Replica(record), _)
+                if (record.key(), record.kind()) != (query.key, query.kind) =>
+            {
+                None
+            }
+            (Self::Replica(record), Want::Digest) => Some(Found::Digest {
+                version: record.version(),
+                digest: record.digest(),
+            }),
+            (Self::Replica(record), Want::Record | Want::Replica) => {
+                Some(Found::Record(record.clone()))
+            }
+            (Self::FalseDigest, Want::Digest) => Some(Found::Digest {
+                version: u64::MAX,
+                digest: [1; 32],
+            }),
+            (Self::FalseDigest, Want::Record | Want::Replica) => {
+                tokio::time::sleep(Duration::from_millis(1800)).await;
+                None
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn the_120_servers_in_one_subnet_get_quorums_of_nodes_also_beside_a_stranger() {
+    testing::run(11, async |network| {
+        network.set_latency(LATENCY..=LATENCY);
+        let host = |number| SocketAddr::from(([21, 0, 0, number], 4000));
+        let mut nodes = vec![network.spawn_at(host(1), builder()).await.unwrap()];
+        for number in 2..=120 {
+            let node = network
+                .spawn_at(host(number), builder().bootstrap(host(1)))
+                .await
+                .unwrap();
+            node.joined().await.unwrap();
+            nodes.push(node);
+        }
+
+        for round in ["alone", "beside a stranger"] {
+            network.sleep(MINUTE).await;
+            for (number, group) in nodes.chunks(6).enumerate() {
+                let replicas =
+                    put_and_get(&group[0], &group[1], &format!("{round} {number}")).await;
+                assert!(replicas > 10, "{round}: {replicas}");
+
+                let stored = group[2]
+                    .put(format!("shared {}", number % 4), round)
+                    .await
+                    .unwrap();
+                let pair = group[3]
+                    .get(format!("shared {}", number % 4))
+                    .await
+                    .unwrap()
+                    .unwrap();
+                assert_eq!((pair.version, pair.is_confirmed), (stored.version, true));
+            }
+            let refusal = Verdict::Refused(RecordError::Denied);
+            hostile_ids(&network, &nodes, Key::default(), 1, refusal, Reads::Empty).await;
+        }
+    });
+}
+
+/// Starts ids next to a key at one address. They name each other, answer each STORE with `verdict`,
+/// and each FIND_VALUE as `reads` says.
+async fn hostile_ids(
+    network: &Network,
+    victims: &[Node],
+    key: Key,
+    count: u16,
+    verdict: Verdict,
+    reads: Reads,
+) {
+    let [a, b, c, _] = key.to_limbs();
+    let ids = Vec::from_iter((0..count).map(|number| {
+        let address = SocketAddr::from(([66, 0, 0, 1], 4000 + number));
+        Contact::new(NodeId::from_limbs([a, b, c, number.into()]), address)
+    }));
+
+    for (index, own) in ids.iter().enumerate() {
+        let transport = std::sync::Arc::new(network.add_transport(own.id, own.address));
+        let codec = Codec::new(victims[0].rules().clone(), Scope::Any);
+        let now = network.now();
+        let ping = codec.encode_request(now, false, &Request::Ping).unwrap();
+        let others = Vec::from_iter(ids.iter().skip(index + 1).take(25).copied());
+        let reads = reads.clone();
+        let server = transport.clone();
+
+        tokio::spawn(async move {
+            while let Some(inbound) = server.accept().await {
+                let closer = others.clone();
+                let response = match codec.decode_request(now, inbound.frame).unwrap().request {
+                    Request::Ping => Response::Pong {
+                        unix: now,
+                        observed: inbound.from.address,
+                        version: None,
+                    },
+                    Request::FindNode { .. } => Response::Nodes {
+                        closer,
+                        peer_record: None,
+                    },
+                    Request::FindValue(query) => Response::Values {
+                        found: Vec::from_iter(reads.answer(query).await),
+                        next: None,
+                        coverage: Coverage::Full,
+                        closer,
+                    },
+                    Request::Store { entries, .. } => Response::Stored {
+                        verdicts: vec![verdict; entries.len()],
+                        closer,
+                    },
+                    _ => Response::Rejected(Rejection::Unsupported),
+                };
+                inbound
+                    .reply
+                    .send(codec.encode_response(now, &response).unwrap())
+                    .await;
+            }
+        });
+        if index == 0 {
+            for victim in victims {
+                transport
+                    .request(&contact(victim), ping.clone())
+                    .await
+                    .unwrap();
+            }
+        }
+    }
+    network.sleep(Duration::from_secs(1)).await;
+}
+
+/// A version of the pair `a` that a stranger signs now.
+fn pair(node: &Node, value: &str) -> Record {
+    let version = next_key_value(
+        None,
+        b"a",
+        Some(value.as_bytes()),
+        HOUR,
+        node.rules(),
+        node.now(),
+    );
+    Record::key_value(&keypair(1), &version, node.rules(), node.now()).unwrap()
+}
+
+#[test]
+fn the_ids_of_one_address_neither_fail_writes_nor_confirm_stale_reads() {
+    attack_by_votes(&[(3, 25)]);
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn the_ids_of_one_address_decide_nothing_whatever_their_number() {
+    attack_by_votes(&[(3, 5), (3, 100), (5, 40), (12, 100)]);
+}
+
+/// Tries each verdict with these numbers of honest nodes and of hostile ids.
+fn attack_by_votes(sizes: &[(usize, u16)]) {
+    let verdicts = [
+        Verdict::Stored,
+        Verdict::RateLimited,
+        Verdict::Stale { current: u64::MAX },
+        Verdict::Outlived {
+            expiry: kad_node::UnixTime::from_secs(u64::MAX),
+        },
+        Verdict::Unchecked,
+        Verdict::Refused(RecordError::Denied),
+        Verdict::Refused(RecordError::UnknownKind),
+    ];
+    for &(honest, ids) in sizes {
+        for verdict in verdicts {
+            testing::run(12, async |network| {
+                let nodes = start(&network, honest, builder()).await;
+                let stale = pair(&nodes[0], "stale");
+                hostile_ids(
+                    &network,
+                    &nodes,
+                    stale.key(),
+                    ids,
+                    verdict,
+                    Reads::Replica(stale),
+                )
+                .await;
+
+                for writer in &nodes[..3] {
+                    put_and_get(writer, &nodes[honest - 1], "a").await;
+                    writer.signed().put("swap", "x").expected(0).await.unwrap();
+                    let bulk = writer.immutable().put_many(["a", "b"]).await.unwrap();
+                    assert_eq!(bulk.failed, 0, "{honest} nodes, {ids} ids, {verdict:?}");
+                }
+
+                network.partition(&nodes[1..]);
+                assert!(!nodes[0].get("a").await.unwrap().unwrap().is_confirmed);
+            });
+        }
+    }
+}
+
+#[test]
+fn one_id_with_a_version_that_validators_postpone_blocks_no_key() {
+    testing::run(13, async |network| {
+        let epochs = Rule(|entry, _| {
+            if entry.value == "epoch 999" {
+                Decision::Later
+            } else {
+                Decision::Accept
+            }
+        });
+        let nodes = start(&network, 25, builder().validator(epochs)).await;
+        let future = pair(&nodes[0], "epoch 999");
+        hostile_ids(
+            &network,
+            &nodes,
+            future.key(),
+            1,
+            Verdict::Stored,
+            Reads::Replica(future),
+        )
+        .await;
+
+        assert_eq!(nodes[0].get("a").await.unwrap(), None);
+        put_and_get(&nodes[0], &nodes[1], "a").await;
+    });
+}
+
+#[test]
+fn false_digests_from_one_address_do_not_hold_up_the_read_of_a_stored_pair() {
+    testing::run(14, async |network| {
+        let nodes = start(&network, 3, builder()).await;
+        let key = nodes[0].put("a", "a").wait_for_all().await.unwrap().key;
+        hostile_ids(
+            &network,
+            &nodes,
+            key,
+            100,
+            Verdict::Stored,
+            Reads::FalseDigest,
+        )
+        .await;
+
+        // The second reads start at the hostile ids that the first reads have met.
+        for reader in nodes.iter().cycle().take(6) {
+            let began = network.elapsed();
+            let pair = reader.get("a").await.unwrap().unwrap();
+            let elapsed = network.elapsed() - began;
+
+            assert!(pair.is_confirmed && pair.value == "a");
+            assert!(elapsed < Duration::from_secs(3), "{elapsed:?}");
+        }
+    });
+}
