@@ -12,8 +12,21 @@ use kad_node::testing::{self, Network};
 use kad_node::{Contact, Decision, Key, Node, NodeId, Record, RecordError};
 
 use super::operations::drivers::{LATENCY, builder};
-use super::quorums::{Rule, put_and_get, start};
+use super::quorums::{LARGE_BATCH, Rule, put_and_get, start};
 use crate::support::{HOUR, MINUTE, contact, keypair};
+
+/// How hostile ids answer STORE.
+const VERDICTS: [Verdict; 7] = [
+    Verdict::Stored,
+    Verdict::RateLimited,
+    Verdict::Stale { current: u64::MAX },
+    Verdict::Outlived {
+        expiry: kad_node::UnixTime::from_secs(u64::MAX),
+    },
+    Verdict::Unchecked,
+    Verdict::Refused(RecordError::Denied),
+    Verdict::Refused(RecordError::UnknownKind),
+];
 
 /// How hostile ids answer FIND_VALUE.
 #[derive(Clone)]
@@ -188,19 +201,8 @@ fn the_ids_of_one_address_decide_nothing_whatever_their_number() {
 
 /// Tries each verdict with these numbers of honest nodes and of hostile ids.
 fn attack_by_votes(sizes: &[(usize, u16)]) {
-    let verdicts = [
-        Verdict::Stored,
-        Verdict::RateLimited,
-        Verdict::Stale { current: u64::MAX },
-        Verdict::Outlived {
-            expiry: kad_node::UnixTime::from_secs(u64::MAX),
-        },
-        Verdict::Unchecked,
-        Verdict::Refused(RecordError::Denied),
-        Verdict::Refused(RecordError::UnknownKind),
-    ];
     for &(honest, ids) in sizes {
-        for verdict in verdicts {
+        for verdict in VERDICTS {
             testing::run(12, async |network| {
                 let nodes = start(&network, honest, builder()).await;
                 let stale = pair(&nodes[0], "stale");
@@ -225,6 +227,28 @@ fn attack_by_votes(sizes: &[(usize, u16)]) {
                 assert!(!nodes[0].get("a").await.unwrap().unwrap().is_confirmed);
             });
         }
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn five_ids_of_one_address_fail_no_record_of_a_large_batch() {
+    for verdict in VERDICTS {
+        testing::run(12, async |network| {
+            let nodes = start(&network, 3, builder()).await;
+            hostile_ids(&network, &nodes, Key::default(), 5, verdict, Reads::Empty).await;
+
+            let names = || (0..LARGE_BATCH).map(|number| number.to_string());
+            let values = nodes[0].immutable().put_many(names()).await;
+            assert!(values.is_ok(), "{verdict:?}: {values:?}");
+            let pairs = nodes[0].put_many(names().zip(names())).await;
+            assert!(pairs.is_ok(), "{verdict:?}: {pairs:?}");
+
+            for name in names().step_by(20) {
+                let pair = nodes[2].get(name.clone()).await.unwrap().unwrap();
+                assert_eq!(pair.value, name, "{verdict:?}");
+            }
+        });
     }
 }
 

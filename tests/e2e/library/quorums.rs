@@ -17,6 +17,10 @@ use crate::support::{HOUR, MINUTE, keypair, leases, noise, replicas, socket};
 
 const TYPED: Kind = Kind::Application(Note::ID);
 
+/// The size of a batch that is stored region by region. In a smaller batch, each record has a query
+/// of its own.
+pub(super) const LARGE_BATCH: u64 = 600;
+
 /// A validator that is a function.
 pub(super) struct Rule(pub(super) fn(&Entry, RecordOrigin) -> Decision);
 
@@ -46,25 +50,7 @@ async fn assert_writes_fail(node: &Node, cause: &str) {
         assert_fails(put(node, Write::new(kind, "failed")).await, cause);
     }
 
-    let check = |one: KeyOutcome<Stored>| {
-        assert_fails(one.outcome.map_err(|error| describe(&error)), cause);
-    };
-    let names = ["x", "y"];
-    let values = node.immutable().put_many(names).on_outcome(check);
-    let providers = node
-        .providers()
-        .announce_many(names.map(topic_key))
-        .on_outcome(check);
-    let typed = node
-        .records::<Note>()
-        .put_many(names.map(|name| (name, name)))
-        .on_outcome(check);
-    for report in [values.await, providers.republish().await, typed.await] {
-        assert_eq!(report.unwrap().failed, 2);
-    }
-    let unchecked = node.immutable().put_many(names).await;
-    assert_fails(unchecked.map_err(|error| describe(&error)), cause);
-    assert_eq!(leases(node).await, []);
+    assert_batches_fail(node, 2, cause).await;
 
     for deletion in [
         node.delete("x").await,
@@ -73,6 +59,35 @@ async fn assert_writes_fail(node: &Node, cause: &str) {
     ] {
         assert_fails(deletion.map_err(|error| describe(&error)), cause);
     }
+}
+
+/// Checks that a batch of each kind fails with this cause for all its records.
+async fn assert_batches_fail(node: &Node, size: u64, cause: &str) {
+    let check = |one: KeyOutcome<Stored>| {
+        assert_fails(one.outcome.map_err(|error| describe(&error)), cause);
+    };
+    let names = || (0..size).map(|number| number.to_string());
+    let entries = || names().zip(names());
+
+    let values = node.immutable().put_many(names()).on_outcome(check);
+    let pairs = node.put_many(entries()).ttl(HOUR).on_outcome(check);
+    let providers = node
+        .providers()
+        .announce_many(names().map(topic_key))
+        .on_outcome(check);
+    let typed = node.records::<Note>().put_many(entries()).on_outcome(check);
+    for report in [
+        values.await,
+        pairs.await,
+        providers.republish().await,
+        typed.await,
+    ] {
+        assert_eq!(report.unwrap().failed, size);
+    }
+
+    let unchecked = node.immutable().put_many(names()).await;
+    assert_fails(unchecked.map_err(|error| describe(&error)), cause);
+    assert_eq!(leases(node).await, []);
 }
 
 /// Checks that `reader` finds a new record of each kind. Returns the fewest replicas.
@@ -131,6 +146,43 @@ fn a_write_that_all_validators_refuse_or_postpone_fails_and_says_so() {
             assert_writes_fail(&network.start(builder()).await.unwrap(), cause).await;
         });
     }
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn a_large_batch_fails_on_a_node_that_has_lost_its_network() {
+    for kind in [
+        NetworkKind::Open,
+        NetworkKind::Private,
+        NetworkKind::Cluster,
+    ] {
+        testing::run(1, async |network| {
+            let nodes = start(&network, 8, builder().network_kind(kind)).await;
+            network.partition([&nodes[0]]);
+            assert_batches_fail(&nodes[0], LARGE_BATCH, "quorum not met: 1 of").await;
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn a_large_batch_fails_on_the_small_side_of_a_cluster() {
+    testing::run(4, async |network| {
+        let nodes = start(&network, 5, cluster()).await;
+        network.partition(&nodes[..3]);
+        assert_batches_fail(&nodes[4], LARGE_BATCH, "3 nodes are unreachable").await;
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/long slow"]
+fn a_large_batch_that_all_validators_refuse_fails_and_says_so() {
+    testing::run(2, async |network| {
+        start(&network, 6, builder().validator(REFUSE_ALL)).await;
+        let writer = network.start(builder()).await.unwrap();
+        let cause = "the validator or the deny list of 6 nodes refuses it";
+        assert_batches_fail(&writer, LARGE_BATCH, cause).await;
+    });
 }
 
 #[test]

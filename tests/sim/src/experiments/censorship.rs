@@ -40,6 +40,9 @@ const CHUNK_SYBILS: usize = 10;
 /// Sybils around a key that share a few subnets, and the numbers of these subnets.
 const SHARING_SYBILS: usize = 45;
 const SUBNETS: [u8; 4] = [1, 5, 20, 45];
+/// Records of a bulk write, of which the first is attacked. A node writes fewer records singly, and
+/// single writes leave replicas along their lookups, which makes them harder to censor.
+const FILE_RECORDS: usize = 4;
 /// Keys for each number of Sybils and behaviour; fewer in networks of fewer nodes.
 const KEYS: usize = 100;
 /// Network nodes per attacked key.
@@ -316,7 +319,9 @@ fn attack(
             Some(_) => {
                 for record in &records {
                     let writer = distant_node(world, record.key(), defence);
-                    store_in_bulk(world, writer, std::slice::from_ref(record), false);
+                    let mut file = vec![record.clone()];
+                    file.resize_with(FILE_RECORDS, || value(world, plan.replicas));
+                    store_in_bulk(world, writer, &file, false);
                 }
             }
         }
