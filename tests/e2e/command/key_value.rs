@@ -203,9 +203,16 @@ fn one_of_two_daemons_works_after_ctrl_c_of_the_other_and_needs_a_quorum_of_1_af
 /// Replaces each of five daemons by a new id, without a `leave`, and writes after each replacement.
 fn replace_each_daemon(times: usize) {
     let root = tempfile::tempdir().unwrap();
+    // A node of another test may get the port of a replaced daemon. Networks with the same name
+    // would then merge.
+    let network = format!("--network=replaced-{times}");
     let start = |number: usize, known: Option<&Daemon>| {
-        Daemon::with_data(&root.path().join(number.to_string()), known)
+        let bootstrap = known.map(Daemon::bootstrap);
+        let mut arguments = vec![network.as_str()];
+        arguments.extend(bootstrap.as_deref());
+        Daemon::start_in(&root.path().join(number.to_string()), &arguments)
     };
+
     let mut daemons = vec![start(0, None)];
     for number in 1..5 {
         daemons.push(start(number, daemons.last()));
