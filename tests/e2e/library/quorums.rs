@@ -17,6 +17,12 @@ use crate::support::{HOUR, MINUTE, keypair, leases, noise, replicas, socket};
 
 const TYPED: Kind = Kind::Application(Note::ID);
 
+const NETWORK_KINDS: [NetworkKind; 3] = [
+    NetworkKind::Open,
+    NetworkKind::Private,
+    NetworkKind::Cluster,
+];
+
 /// The size of a batch that is stored region by region. In a smaller batch, each record has a query
 /// of its own.
 pub(super) const LARGE_BATCH: u64 = 600;
@@ -106,11 +112,7 @@ pub(super) async fn put_and_get(writer: &Node, reader: &Node, name: &str) -> usi
 
 #[test]
 fn all_writes_fail_on_a_node_that_has_lost_its_network_also_after_a_restart() {
-    for kind in [
-        NetworkKind::Open,
-        NetworkKind::Private,
-        NetworkKind::Cluster,
-    ] {
+    for kind in NETWORK_KINDS {
         testing::run(1, async |network| {
             let nodes = start(&network, 8, builder().network_kind(kind)).await;
             network.partition([&nodes[0]]);
@@ -151,11 +153,7 @@ fn a_write_that_all_validators_refuse_or_postpone_fails_and_says_so() {
 #[test]
 #[ignore = "slow: .ci/long slow"]
 fn a_large_batch_fails_on_a_node_that_has_lost_its_network() {
-    for kind in [
-        NetworkKind::Open,
-        NetworkKind::Private,
-        NetworkKind::Cluster,
-    ] {
+    for kind in NETWORK_KINDS {
         testing::run(1, async |network| {
             let nodes = start(&network, 8, builder().network_kind(kind)).await;
             network.partition([&nodes[0]]);
