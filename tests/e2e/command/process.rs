@@ -23,8 +23,11 @@ use crate::command::outcome::Outcome;
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The command under test, without the variables of the environment that it reads.
+/// `TESTED_KAD_NODE` names another build of it.
 pub(crate) fn kad_node() -> Command {
-    let binary = env!("CARGO_BIN_EXE_kad-node");
+    let other_build = std::env::var("TESTED_KAD_NODE").ok();
+    let own_build = env!("CARGO_BIN_EXE_kad-node");
+    let binary = other_build.as_deref().unwrap_or(own_build);
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     // SIGHUP is the lowest bit. Under `nohup cargo test`, commands inherit that it is ignored.

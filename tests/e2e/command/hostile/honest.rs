@@ -14,11 +14,10 @@ use tokio::time::MissedTickBehavior;
 
 use super::attackers::{answer_honestly, find_node, member, ping};
 
-/// A 99th percentile up to this always passes: half of the 2 s after which a contact counts as
-/// down. The test shares the machine with others, so a multiple of the latency at rest would
-/// measure the scheduler. The daemon is not optimised here, and needs up to 400 ms for a full queue
-/// of handshakes; `tests/netns/test_attacks.py` allows an optimised build 250 ms.
-pub(crate) const FLOOR: Duration = Duration::from_secs(1);
+/// A 99th percentile up to this always passes, as in `tests/netns/test_attacks.py`. A multiple of
+/// the latency at rest would measure the scheduler. The daemon must be optimised, as it is in
+/// `.ci/long slow`: otherwise a flood of handshakes can queue a second of work at its socket.
+pub(crate) const FLOOR: Duration = Duration::from_millis(250);
 
 /// Between two requests. The rate does not depend on answers, so that a slow one does not hide the
 /// latency of others.
