@@ -9,7 +9,7 @@
 //! | `requests.rs`, `timeouts.rs`, `dial_limits.rs` | requests to peers; late responses; which contacts may be dialled |
 //! | `contacts.rs` | which peers enter and leave the routing table |
 //! | `serving.rs`, `admission.rs` | responses to peers; which requests and records are refused |
-//! | `clocks.rs` | the offset of the wall clock from the clocks of peers |
+//! | `pongs.rs` | the clocks of peers, and their kinds of network |
 //! | `store.rs` | operations on the local store |
 //! | `timers.rs` | the deadlines of requests, queries and the maintenance |
 //! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for leased records |
@@ -17,12 +17,12 @@
 
 mod admission;
 mod batches;
-mod clocks;
 mod contacts;
 mod dial_limits;
 mod lookups;
 mod maintenance;
 mod operations;
+mod pongs;
 mod queries;
 mod repair;
 mod replication;
@@ -39,11 +39,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
-use self::clocks::Clocks;
 use self::operations::Operations;
+use self::pongs::OtherKinds;
 use self::store::PendingStoreOp;
 use self::timers::{Timer, Timers};
 use self::voters::Join;
+use crate::clocks::Clocks;
 use crate::limits::write_limits::{REWRITE_BURST, WriteLimits};
 use crate::lookup::RecentHolders;
 use crate::query::Query;
@@ -112,6 +113,8 @@ pub struct Kademlia<A> {
     /// `None` until a peer has sent a value.
     forwarding: Option<Box<ForwardingCredit>>,
     clocks: Clocks,
+    /// Allocated for the first such contact.
+    other_kinds: Option<Box<OtherKinds>>,
     stats: Stats,
 }
 
@@ -151,6 +154,7 @@ impl<A: Address> Kademlia<A> {
             forwarding: None,
             write_limits: WriteLimits::new(REWRITE_BURST, config.tuning.rewrite_interval),
             clocks: Clocks::new(now.monotonic),
+            other_kinds: None,
             stats: Stats::default(),
             rng,
             config,
@@ -183,8 +187,14 @@ impl<A: Address> Kademlia<A> {
     /// Runs `work` with the driver's clock readings and outbox, then outputs the deadline if it has
     /// changed.
     fn step(&mut self, now: Now, out: &mut Outbox<A>, work: impl FnOnce(&mut Self)) {
-        self.clocks.on_input(self.now, now);
+        let was_set_back = self.clocks.on_input(self.now, now);
         self.now = now;
+        if was_set_back {
+            // The holders may have refused the leases while the clock was ahead.
+            self.replication.scan_by(now.monotonic);
+            self.set_maintenance_timer();
+        }
+
         mem::swap(&mut self.out, out);
         work(self);
         self.run_operations();
@@ -293,7 +303,8 @@ impl<A: Address> Kademlia<A> {
             in_flight: self.requests.len(),
             pending: self.store_ops.len(),
             network_size: self.network_size(),
-            clock_offset: self.clocks.offset(self.now, self.table.len()),
+            clock_offset: self.clock_offset(),
+            other_network_kind: self.other_network_kind(),
             ..self.stats_with_running_repair()
         }
     }

@@ -158,6 +158,7 @@ extern crate alloc;
 #[cfg(feature = "std")]
 extern crate std;
 
+mod clocks;
 pub mod crypto;
 pub mod driver;
 #[cfg(feature = "wire")]

@@ -14,19 +14,23 @@
 //!
 //! The put of a key-value pair skips the read, and a put verifies only if holders object.
 //!
-//! Both first wait until the node has joined. A put also waits for earlier puts of its slot.
+//! Both first wait until the node has joined. A put also waits for earlier puts of its slot, and
+//! until peers have confirmed the clock by which it signs.
 
 pub(crate) mod draft;
 pub(crate) mod error;
 mod get;
 mod put;
+pub(crate) mod retention;
 mod version_cache;
 
 pub use self::draft::{DEFAULT_TTL, Draft, PutOptions, Writer};
 pub use self::error::{PutError, PutErrorKind};
 pub(crate) use self::get::{Get, Search};
 pub(crate) use self::put::{Put, Write};
+pub use self::retention::Retention;
 pub(crate) use self::version_cache::VersionCache;
+use crate::clocks::Clocks;
 use crate::limits::write_limits::WriteLimits;
 use crate::query::outcome;
 use crate::{Config, Duration, Now, QueryError, StoreOp, StoreReply};
@@ -45,6 +49,9 @@ pub(crate) enum Action {
     Send(Write),
     Store(StoreOp),
     Sleep(Duration),
+    /// Pings contacts for their clocks, unless such PINGs are in flight. The reply follows the end
+    /// of the next PING.
+    ReadClocks,
 }
 
 /// The result of an [`Action`].
@@ -61,6 +68,9 @@ pub(crate) enum Reply<A> {
 pub(crate) struct Context<'a> {
     pub(crate) now: Now,
     pub(crate) config: &'a Config,
+    pub(crate) clocks: &'a Clocks,
+    /// The size of the routing table.
+    pub(crate) contacts: usize,
     pub(crate) versions: &'a mut VersionCache,
     /// The rates at which this node has signed versions.
     pub(crate) limits: &'a mut WriteLimits,

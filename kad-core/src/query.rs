@@ -282,15 +282,6 @@ impl<A: Address> Query<A> {
         }
     }
 
-    /// Whether it is a blind write that has sent a record, and has not taken its lease yet.
-    pub(crate) fn owes_lease(&self) -> bool {
-        match &self.task {
-            Task::Store(task) => task.owes_lease(),
-            Task::Publish(task) => task.owes_lease(),
-            _ => false,
-        }
-    }
-
     /// Whether it fills or refreshes a bucket.
     pub(crate) const fn is_refresh(&self) -> bool {
         self.id.is_none() && matches!(self.task, Task::FindNode(_))

@@ -63,6 +63,10 @@ pub const MAX_PROVIDER_PAYLOAD: usize = 1024;
 /// much.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
+/// Clocks that differ by at most 30 s count as equal. A record may end that much sooner or later for
+/// one node than for another, without an error.
+pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(30);
+
 /// The shortest TTL of a leased record: it is republished after half of it, which takes a lookup
 /// and its STOREs.
 pub const MIN_REPUBLISH_TTL: Duration = Duration::from_secs(10);
@@ -180,7 +184,7 @@ impl Record {
         Self::sign(provider, announcement.key, &fields, rules, now)
     }
 
-    /// A version of a key-value pair. Its holders keep it for the maximum TTL of the network.
+    /// A version of a key-value pair.
     ///
     /// # Errors
     /// [`RecordError::BadKeyLength`], [`RecordError::TooLarge`], [`RecordError::BadTtl`],
@@ -364,11 +368,11 @@ pub struct KeyValueVersion<'a> {
     pub version: u64,
     /// The time at which this version was signed.
     pub issued: UnixTime,
-    /// The time at which holders drop this version: the maximum TTL of the network after
-    /// `issued`, or the expiry of its predecessor if that is later.
+    /// The time at which holders drop this version: no earlier than `end` and than the expiry of its
+    /// predecessor. Only a cluster accepts [`UnixTime::NEVER`].
     pub expiry: UnixTime,
     /// The time from which readers no longer get the value: at most the maximum TTL of the
-    /// network after `issued`.
+    /// network after `issued`, or [`UnixTime::NEVER`].
     pub end: UnixTime,
     /// The value, or `None` to delete the pair.
     pub value: Option<&'a [u8]>,
@@ -419,22 +423,23 @@ fn check_signed_dates(
     now: UnixTime,
 ) -> Result<(), RecordError> {
     let latest = now + MAX_CLOCK_SKEW;
-    let is_key_value = raw.kind() == Kind::KeyValue;
-    // Any peer may write a pair, so no version may be out of reach of the next writer.
-    if issued > latest || is_key_value && UnixTime::from_micros(raw.version()) > latest {
+    if raw.date() > Some(latest) {
         return Err(RecordError::FromTheFuture);
     }
+
+    // Pairs and tombstones have to outlive their predecessors. The predecessor of a pair may come
+    // from a clock that is ahead.
     let longest = issued + rules.max_ttl;
-    // Pairs and tombstones have to outlive their predecessors. That of a pair may come from a clock
-    // that is ahead.
-    let expiries = if is_key_value {
-        longest..=latest + rules.max_ttl
+    let is_valid = if raw.kind() == Kind::KeyValue {
+        let is_within = |time, limit| time <= limit || time == UnixTime::NEVER;
+        raw.end() <= raw.expiry()
+            && is_within(raw.end(), longest)
+            && is_within(raw.expiry(), latest + rules.max_ttl)
     } else if raw.is_tombstone() {
-        longest..=longest
+        raw.expiry() == longest
     } else {
-        issued..=longest
+        (issued..=longest).contains(&raw.expiry())
     };
-    let is_valid = expiries.contains(&raw.expiry()) && raw.end() <= longest;
     if is_valid {
         Ok(())
     } else {

@@ -28,6 +28,7 @@ pub(crate) mod replicas;
 pub(crate) mod storing_nodes;
 pub mod summary;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
 pub(crate) use self::anti_entropy::AntiEntropy;
@@ -87,7 +88,7 @@ const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
 const EXPIRING_DIVISOR: u32 = 8;
 
 /// Interval at which a node removes expired records, unless it repairs more often.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Interval at which the nodes of a small cluster ping each other.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -110,8 +111,12 @@ pub(crate) struct Replication {
     pub(crate) is_scanning: bool,
     /// Whether more records are likely due than the last scan returned.
     pub(crate) more_due: bool,
-    /// Leases that wait for a read of their newer versions. No region is republished meanwhile, so
-    /// they are at most the 1,024 records of each region that was in progress.
+    /// Where the next scan continues, so that records which stay due do not keep it from the
+    /// records behind them.
+    pub(crate) scan_after: Option<Box<Slot>>,
+    /// Local records that wait for a read of their newer versions. No region is republished
+    /// meanwhile, so they are at most the 1,024 records of each region that was in progress, and
+    /// the records of one census.
     pub(crate) outdated: BTreeSet<Slot>,
     /// Whether a peer has ever sent records in a repair, or had the same ones.
     pub(crate) has_repaired: bool,
@@ -136,13 +141,11 @@ impl Replication {
             next_scan: now + rng.with_jitter(scan_interval(config)),
             next_repair: now + rng.with_jitter(config.repair_interval),
             next_census: now + rng.with_jitter(census_interval(config)),
-            next_heartbeat: match config.network_kind {
-                NetworkKind::Cluster | NetworkKind::Private => now + HEARTBEAT_INTERVAL,
-                NetworkKind::Open => Instant::MAX,
-            },
+            next_heartbeat: first_heartbeat(config.network_kind, now),
             early_scans: BTreeSet::new(),
             is_scanning: false,
             more_due: false,
+            scan_after: None,
             outdated: BTreeSet::new(),
             has_repaired: false,
             is_repair_requested: false,
@@ -186,9 +189,24 @@ impl Replication {
         is_due
     }
 
-    /// Delays the next regular scan, because the store fails to write.
+    /// Delays the next regular scan, because it would send the same records in vain.
     pub(crate) fn postpone_scan(&mut self, now: Instant) {
         self.next_scan = now + RETRY_DELAY;
+    }
+
+    /// Schedules the next scan for this time at the latest.
+    pub(crate) fn scan_by(&mut self, time: Instant) {
+        self.next_scan = self.next_scan.min(time);
+    }
+
+    /// Schedules the next removal of expired records for this time at the latest.
+    pub(crate) fn expire_by(&mut self, time: Instant) {
+        self.next_expiry = self.next_expiry.min(time);
+    }
+
+    /// Starts or ends the heartbeat, as the kind of network has changed.
+    pub(crate) fn set_network_kind(&mut self, kind: NetworkKind, now: Instant) {
+        self.next_heartbeat = first_heartbeat(kind, now);
     }
 
     /// Whether the repair of a node in an open network includes a census.
@@ -238,6 +256,13 @@ impl Replication {
                 .insert(Instant::ZERO + Duration::from_secs(secs));
         }
         now.unix + wait
+    }
+}
+
+fn first_heartbeat(kind: NetworkKind, now: Instant) -> Instant {
+    match kind {
+        NetworkKind::Cluster | NetworkKind::Private => now + HEARTBEAT_INTERVAL,
+        NetworkKind::Open => Instant::MAX,
     }
 }
 

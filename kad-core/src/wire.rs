@@ -43,7 +43,7 @@ use self::records::Context;
 use crate::protocol::Coverage;
 pub use crate::protocol::message::parse_software_version;
 use crate::protocol::message::{Rejection, Request, Response};
-use crate::{Rules, UnixTime};
+use crate::{NetworkKind, Rules, UnixTime};
 
 /// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and
 /// the other fields. A transport refuses larger ones in both directions before it allocates memory
@@ -81,6 +81,13 @@ const COVERAGES: [(u8, Coverage); 5] = [
     (0x06, Coverage::UnknownKind),
     (0x08, Coverage::StoresNothing),
 ];
+
+/// The flags of PONG that hold the kind of network of its sender.
+const NETWORK_KIND_FLAGS: u8 = 0x06;
+
+/// The values of these flags. Any other value means an open network.
+const FLAG_PRIVATE_NETWORK: u8 = 0x02;
+const FLAG_CLUSTER: u8 = 0x04;
 
 /// The sender of a STORE passes on the records of other nodes.
 const FLAG_PASSED_ON: u8 = 2;
@@ -292,6 +299,11 @@ impl Codec {
                 .iter()
                 .find(|(_, known)| known == coverage)
                 .map_or(COVERAGE_FLAGS, |&(flags, _)| flags),
+            Response::Pong { network_kind, .. } => match network_kind {
+                NetworkKind::Open => 0,
+                NetworkKind::Private => FLAG_PRIVATE_NETWORK,
+                NetworkKind::Cluster => FLAG_CLUSTER,
+            },
             _ => 0,
         };
         let mut body = BodyWriter::new(responses::kind(response), flags, INITIAL_CAPACITY);
@@ -323,13 +335,25 @@ impl Codec {
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
         let [extension, software] =
             body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION])?;
-        if let Response::Values { coverage, .. } = &mut response {
+        if let Response::Values { coverage, .. } = &mut response
+            && *coverage != Coverage::WrongClock
+        {
             *coverage = COVERAGES
                 .iter()
                 .find(|&&(flags, _)| flags == header.flags & COVERAGE_FLAGS)
                 .map_or(Coverage::Partial, |&(_, coverage)| coverage);
         }
-        if let Response::Pong { version, .. } = &mut response {
+        if let Response::Pong {
+            version,
+            network_kind,
+            ..
+        } = &mut response
+        {
+            *network_kind = match header.flags & NETWORK_KIND_FLAGS {
+                FLAG_PRIVATE_NETWORK => NetworkKind::Private,
+                FLAG_CLUSTER => NetworkKind::Cluster,
+                _ => NetworkKind::Open,
+            };
             *version = software.and_then(parse_software_version).map(Into::into);
         }
         if let (Response::Nodes { peer_record, .. }, Some(bytes)) = (&mut response, extension) {

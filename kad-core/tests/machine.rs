@@ -377,6 +377,7 @@ fn answer_except(
                         unix: driven.now.unix,
                         observed: 0,
                         version: None,
+                        network_kind: kad_core::NetworkKind::Open,
                     },
                     _ => Response::Nodes {
                         closer: Vec::new(),
@@ -450,6 +451,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
                             unix: now.unix,
                             observed: 0,
                             version: None,
+                            network_kind: kad_core::NetworkKind::Open,
                         },
                         Request::Store { .. } => {
                             repairs += 1;

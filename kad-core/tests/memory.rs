@@ -79,6 +79,7 @@ fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
                     unix: UnixTime::from_secs(0),
                     observed: 0,
                     version: None,
+                    network_kind: kad_core::NetworkKind::Open,
                 };
                 machine.handle(
                     now(n.into()),

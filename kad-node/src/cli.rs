@@ -26,6 +26,7 @@ mod lookup;
 mod member;
 mod output;
 mod own_node;
+mod pairs;
 mod parse;
 mod ping;
 mod progress;
@@ -70,7 +71,7 @@ struct Cli {
 /// The commands in the order of the help, which clap cannot group.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Start here", &["testnet", "run"]),
-    ("Key-value pairs", &["put", "get", "rm", "watch"]),
+    ("Key-value pairs", &["put", "get", "rm", "watch", "ls"]),
     (
         "The rest of the DHT",
         &["record", "provide", "providers", "lookup", "ping", "peers"],

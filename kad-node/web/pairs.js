@@ -35,6 +35,11 @@ async function show(title, request) {
   draw();
 }
 
+function shownExpiry(written) {
+  if (written.permanent) return "never";
+  return written.republished ? "not while this node republishes it" : date(written.expires);
+}
+
 async function put(key, value, ttl) {
   const written = await call(pathOf("v1/kv", key), { method: "PUT", query: { ttl: ttl || null }, body: value });
   announce("good", `stored the pair with ${counted(written.replicas, "replica")}`);
@@ -44,7 +49,7 @@ async function put(key, value, ttl) {
     facts({
       Replicas: `${written.replicas} of ${written.replication_factor}`,
       Version: written.version,
-      Expires: written.republished ? "not while this node republishes it" : date(written.expires),
+      Expires: shownExpiry(written),
     }),
   ];
 }

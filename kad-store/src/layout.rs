@@ -15,6 +15,9 @@ pub(crate) const TIMED_KEY_BYTES: usize = 8 + SLOT_BYTES;
 /// expiry:8 due:8 flags:1 class:1 ttl:4 length:4 mark:16 source:8
 const ENTRY_BYTES: usize = 50;
 
+/// The bytes that a record without an expiry takes beside its body: its entry, and two keys.
+pub(crate) const ROW_BYTES: u64 = (ENTRY_BYTES + 2 * SLOT_BYTES) as u64;
+
 /// The flag of a leased record.
 const IS_LEASED: u8 = 1;
 

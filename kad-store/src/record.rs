@@ -5,6 +5,8 @@ use kad_core::limits::Source;
 use kad_core::record::{RawRecord, ReplicaClass, Slot};
 use kad_core::{Duration, Kind, Record, UnixTime};
 
+use crate::layout::ROW_BYTES;
+
 /// A record to store.
 #[derive(Debug, Clone, Copy)]
 pub struct Put<'a> {
@@ -63,15 +65,21 @@ pub struct StoredRecord {
 }
 
 impl StoredRecord {
-    /// The time for which to verify a leased record: `now`, or its last valid second if it is
-    /// signed and has expired.
+    /// The time for which to verify the record. That is `now`, but the last valid second of a lease
+    /// that has expired, and the date of a record that the store has accepted before the clock went
+    /// back.
     #[must_use]
     pub fn valid_at(&self, now: UnixTime) -> UnixTime {
+        let time = self
+            .raw
+            .issued()
+            .filter(|_| self.raw.is_postdated(now))
+            .unwrap_or(now);
         if self.lease_ttl.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone()
         {
-            now.min(self.raw.expiry() - Duration::from_secs(1))
+            time.min(self.raw.expiry() - Duration::from_secs(1))
         } else {
-            now
+            time
         }
     }
 
@@ -147,7 +155,13 @@ impl Entry {
     /// Whether the record stays until it is removed, whatever its expiry. A leased tombstone does
     /// not.
     pub(crate) const fn is_permanent(&self) -> bool {
-        self.is_retained || self.is_leased()
+        self.is_retained || self.is_leased() || self.never_expires()
+    }
+
+    /// Whether the record is a version of a pair that a cluster remembers for good.
+    #[must_use]
+    pub const fn never_expires(&self) -> bool {
+        self.expiry.as_secs() == UnixTime::NEVER.as_secs()
     }
 
     /// Whether [`Store::expire`](crate::Store::expire) deletes the record after its expiry.
@@ -169,12 +183,17 @@ impl Entry {
 
     /// The bytes that count towards [`Limits::max_bytes`].
     pub(crate) fn counted_bytes(&self) -> u64 {
-        self.length.max(MIN_COUNTED_BYTES)
+        if self.is_tombstone && self.never_expires() {
+            self.length + ROW_BYTES
+        } else {
+            self.length.max(MIN_COUNTED_BYTES)
+        }
     }
 }
 
 /// Each record counts as at least 2 KiB, which is what a small record takes in the file of redb. So
-/// [`Limits::max_bytes`] also bounds the number of records.
+/// [`Limits::max_bytes`] also bounds the number of records. Only the tombstones of a cluster, which
+/// are kept for good, count with the size of their rows: 313 bytes and the key.
 pub const MIN_COUNTED_BYTES: u64 = 2048;
 
 /// The largest reserve: 64 MB, or 31,000 small signed records.
@@ -268,6 +287,8 @@ pub struct Usage {
     pub leased_bytes: u64,
     /// The part of `counted_bytes` that is [unlisted](crate::Store::unlist).
     pub unlisted_bytes: u64,
+    /// The part of `counted_bytes` that is tombstones which never expire.
+    pub tombstone_bytes: u64,
 }
 
 /// Records that a store has refused with a [full](kad_core::Verdict::is_full) verdict, by reason.

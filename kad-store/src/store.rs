@@ -243,8 +243,8 @@ impl Store {
     ///
     /// A `Stored` record counts for the subnet that sent it, unless the slot is leased. An
     /// `Unchanged` record stays as it is, but [`Origin::Lease`] leases it, and both that and
-    /// [`Origin::Republished`] set its due time. The lease of a key-value pair ends with a version
-    /// of another writer, or with a shorter TTL.
+    /// [`Origin::Republished`] set its due time. The lease of a key-value pair ends when another
+    /// version is stored without a lease.
     ///
     /// # When a limit is reached
     /// The verdict is `Full` or `KeyFull`, and the slot does not change. No unexpired record is deleted for a
@@ -287,8 +287,10 @@ impl Store {
             put.origin,
             Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN)
         );
-        let is_hidden =
-            |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
+        let is_hidden = |raw: &&RawRecord| {
+            is_local && slot.kind != Kind::Immutable && raw.expiry() <= now
+                || corrects_date(raw, put, now)
+        };
         let old_raw = old
             .and_then(|old| old.raw.as_ref())
             .filter(|raw| !is_hidden(raw));
@@ -310,9 +312,12 @@ impl Store {
             }
             _ => return Ok(verdict),
         };
+        let old_version = old.and_then(|old| old.raw.as_ref());
         let is_overwritten = slot.kind == Kind::KeyValue
             && matches!(put.origin, Origin::Peer(_))
-            && old.is_some_and(|old| ends_lease(old, put.record));
+            && old_version.is_some_and(|old| version_order(old, put.record).is_ne());
+        let is_read_repair =
+            is_local && old_version.and_then(RawRecord::author) != put.record.author();
         let replaces_version = old.is_some() && matches!(slot.kind, Kind::Signed | Kind::KeyValue);
         let change = SlotWrite {
             slot,
@@ -323,7 +328,10 @@ impl Store {
             ends_lease: is_overwritten,
         };
         let refusal = self.write(change)?;
-        if refusal.is_some() && is_overwritten {
+
+        // A peer cannot end a lease with a version that this store refuses. But if this node has
+        // read that version at the holders, its lease would revive the old value later.
+        if refusal.is_some() && is_overwritten && is_read_repair {
             self.stop_republishing(&slot, true)?;
         }
 
@@ -520,6 +528,22 @@ impl Store {
         self.check_batch([slot], 0)?;
         self.delete(*slot, old);
         Ok(true)
+    }
+
+    /// Removes a record unless it is leased or retained, or another version than the version with
+    /// this [mark](Entry::mark) has replaced it. Returns whether it was removed.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn remove_unleased(&mut self, slot: &Slot, mark: u128) -> Result<bool, StoreError> {
+        match self.entry_of(slot)? {
+            Some(entry)
+                if entry.mark == mark && entry.lease_ttl.is_none() && !entry.is_retained =>
+            {
+                self.remove(slot)
+            }
+            _ => Ok(false),
+        }
     }
 
     /// Removes a record if it is damaged, that is if [`Reader::get`] fails with
@@ -889,21 +913,22 @@ fn unindex(table: Table, time: UnixTime, slot: &Slot) -> Change {
     }
 }
 
-/// Whether a pair from a peer ends the lease of the stored pair.
-///
-/// A later version of the same writer inherits the lease, unless its TTL is shorter: the writer may
-/// have crashed after it sent that version, and before it stored it.
-fn ends_lease(stored: &SlotContent, new: &RawRecord) -> bool {
-    let Some(old) = &stored.raw else {
+/// Whether a write of this node takes the place of a record that the same key has signed while the
+/// clock was ahead, and that would otherwise block its slot until that time.
+fn corrects_date(old: &RawRecord, put: Put<'_>, now: UnixTime) -> bool {
+    // If both records are postdated, it is the time of the store that is behind.
+    if !old.is_postdated(now) || put.record.is_postdated(now) {
         return false;
-    };
+    }
 
-    let ttl = new
-        .issued()
-        .map(|issued| Duration::from_secs(new.end().secs_since(issued)));
-    let is_successor =
-        old.author() == new.author() && ttl >= stored.entry.lease_ttl && !new.is_tombstone();
-    version_order(old, new).is_ne() && !is_successor
+    let is_successor = match put.origin {
+        Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN) => {
+            put.record.kind() != Kind::Signed || version_order(put.record, old).is_ge()
+        }
+        Origin::Republished { .. } => version_order(put.record, old).is_eq(),
+        Origin::Peer(_) => false,
+    };
+    is_successor && old.author() == put.record.author()
 }
 
 #[cfg(test)]

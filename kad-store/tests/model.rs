@@ -152,6 +152,7 @@ impl Model {
                 .map(|record| record.raw.as_bytes().len() as u64)
                 .sum(),
             counted_bytes: self.unexpired().map(counted).sum(),
+            tombstone_bytes: 0,
             leased_bytes: self
                 .unexpired()
                 .filter(|record| record.lease_ttl.is_some())

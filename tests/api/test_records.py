@@ -64,7 +64,7 @@ def test_a_failed_write_of_a_pair_says_whether_its_value_may_spread(network: Net
     unconfirmed = node.request("PUT", f"{path}?quorum=3", b"sent")
     assert json.loads(unconfirmed.body)["may_spread"]
     assert other.request("GET", path).body == b"sent"
-    assert node.get("/v1/leases")["leases"] == []
+    assert [lease["name_base64"] for lease in node.get("/v1/leases")["leases"]] == ["/wA="]
 
 
 def test_writes_deletions_and_reads_of_each_kind_take_a_quorum(network: Network) -> None:

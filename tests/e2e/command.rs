@@ -23,6 +23,7 @@ mod machines;
 mod members;
 mod network_kind;
 mod outcome;
+mod pairs;
 mod pin_safety;
 mod pinning;
 mod pipes;

@@ -7,6 +7,7 @@
 pub(crate) mod check;
 pub(crate) mod client;
 mod correct_stores;
+mod durability;
 mod faulty_stores;
 mod network;
 mod ttls;

@@ -17,6 +17,7 @@ pub(crate) use kad_test_support::{eventually, eventually_within, noise};
 
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 
 /// Small chunks give small files several stripes and two levels of index nodes.
 pub(crate) const CHUNK: usize = 2048;
@@ -119,5 +120,28 @@ impl Messages {
             .into_iter()
             .filter(|((sender, kind), _)| *sender == socket(from) && *kind < 0x80);
         requests.map(|((_, kind), count)| (kind, count)).collect()
+    }
+}
+
+/// Lets days pass cheaply: the nodes run for one scan of their leases in every eight hours.
+pub(crate) async fn pass(network: &Network, time: Duration) {
+    let step = 8 * HOUR;
+    for _ in 0..time.as_secs().div_ceil(step.as_secs()) {
+        network.suspend(step);
+        network.sleep(MINUTE + MINUTE / 6).await;
+    }
+}
+
+/// The value of a key as text, from a confirmed read.
+pub(crate) async fn value_of(node: &Node, key: &str) -> Option<String> {
+    let pair = node.get(key).await.expect(key)?;
+    assert!(pair.is_confirmed, "{key}");
+    Some(String::from_utf8(pair.value.to_vec()).unwrap())
+}
+
+/// Runs a repair on each node.
+pub(crate) async fn repair(nodes: &[Node]) {
+    for node in nodes {
+        node.diagnostics().health().await.unwrap();
     }
 }

@@ -336,7 +336,10 @@ class TestVerification:
         too_great = MICROS + (records.MAX_CLOCK_AHEAD + 1) * 10**6
         records.verify(pair(version=too_great - 1), NETWORK, NOW)
         self.assert_refused(Refusal.FROM_THE_FUTURE, pair(version=too_great))
-        self.assert_refused(Refusal.BAD_TTL, pair(expiry=END - 1))
+        records.verify(pair(expiry=CITY.end), NETWORK, NOW)
+        self.assert_refused(Refusal.BAD_TTL, pair(expiry=CITY.end - 1))
+        records.verify(pair(end=records.NEVER, expiry=records.NEVER), NETWORK, NOW)
+        self.assert_refused(Refusal.BAD_TTL, pair(end=records.NEVER))
         records.verify(pair(expiry=END + records.MAX_CLOCK_AHEAD), NETWORK, NOW)
         self.assert_refused(Refusal.BAD_TTL, pair(expiry=END + records.MAX_CLOCK_AHEAD + 1))
         self.assert_refused(Refusal.BAD_TTL, pair(end=END + 1))

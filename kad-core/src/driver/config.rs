@@ -10,10 +10,12 @@ use crate::{Duration, Parameters};
 /// The kind of network. It says who runs the peers, which decides how far a node trusts them with
 /// space and replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum NetworkKind {
     /// A fixed set of trusted machines. A peer may use the whole store, and addresses do not affect
     /// placement. A machine that does not answer still counts as a holder, so a write fails unless
-    /// more than half of the machines acknowledge it.
+    /// more than half of the machines acknowledge it. Only a cluster keeps key-value pairs
+    /// [permanently](crate::operation::Retention::Permanent).
     Cluster,
     /// Trusted nodes that come and go. This is like [`Cluster`](Self::Cluster), but only nodes that
     /// answer count as holders.
@@ -28,6 +30,16 @@ impl NetworkKind {
     #[must_use]
     pub const fn is_trusted(self) -> bool {
         matches!(self, Self::Cluster | Self::Private)
+    }
+}
+
+impl core::fmt::Display for NetworkKind {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::Cluster => "cluster",
+            Self::Private => "private",
+            Self::Open => "open",
+        })
     }
 }
 
@@ -58,6 +70,9 @@ pub struct Config {
     pub stores: bool,
     /// The kind of network. Default [`NetworkKind::Open`].
     pub network_kind: NetworkKind,
+    /// Whether the first PONG of a bootstrap node replaces `network_kind`. Default false. Set it
+    /// only on a node that stores nothing for others, as the kind decides whom a store trusts.
+    pub adopts_network_kind: bool,
     /// The [classes](crate::record::RecordTypes::classes) of the optional kinds of record that this
     /// node holds and repairs, ascending. Default: key-value pairs.
     pub optional_classes: Vec<ReplicaClass>,
@@ -143,6 +158,7 @@ impl Config {
             client_mode: false,
             stores: true,
             network_kind: NetworkKind::Open,
+            adopts_network_kind: false,
             optional_classes: vec![ReplicaClass::KeyValue],
             table: TableConfig::new(k),
             refresh_interval: hour,

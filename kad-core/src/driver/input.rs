@@ -15,8 +15,8 @@ use crate::{Contact, Duration, Key, Kind, NodeId, Subkey, UnixTime};
 /// Something that happened outside of the core.
 #[derive(Debug, Clone)]
 pub enum Input<A> {
-    /// Cancels a query, which then ends without an event. Unknown ids are ignored. The put of a
-    /// pair that was sent, and has yet to become a lease, continues in the background.
+    /// Cancels a query, which then ends without an event. Unknown ids are ignored. A put keeps
+    /// the lease that it has taken.
     Cancel {
         /// The query.
         query: QueryId,

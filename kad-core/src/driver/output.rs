@@ -300,6 +300,12 @@ pub enum Event<A> {
     },
     /// The wall clock agrees with those of the contacts again.
     ClockRecovered,
+    /// This node has [adopted](crate::Config::adopts_network_kind) the kind of network of a
+    /// bootstrap node.
+    NetworkKindAdopted(crate::NetworkKind),
+    /// Contacts are set up for this [other kind of network](crate::Stats::other_network_kind).
+    /// Emitted once until they agree again.
+    NetworkKindDiffers(crate::NetworkKind),
     /// A signed record of this node expires soon and needs a new version.
     RepublishDue(Record),
 }

@@ -1,7 +1,7 @@
 //! Counters of a node.
 
 use crate::routing::density::NetworkSize;
-use crate::{Duration, RecordError, Verdict};
+use crate::{Duration, NetworkKind, RecordError, Verdict};
 
 /// Counters since the node was created, and current values where the text says "now".
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -23,6 +23,9 @@ pub struct Stats {
     /// this node; negative if theirs are behind, `None` with too few samples. For information only,
     /// as peers may lie.
     pub clock_offset: Option<i64>,
+    /// Another kind of network that a recently pinged contact is set up for. In an open network,
+    /// most of these contacts must name another kind.
+    pub other_network_kind: Option<NetworkKind>,
     /// Requests sent.
     pub requests_sent: u64,
     /// Valid responses.
@@ -159,7 +162,7 @@ impl Refused {
                 RecordError::WrongKey => &mut self.wrong_key,
                 RecordError::BadSignature | RecordError::Invalid(_) => &mut self.forged,
                 RecordError::Expired => &mut self.expired,
-                RecordError::BadTtl => &mut self.bad_ttl,
+                RecordError::BadTtl | RecordError::NotACluster => &mut self.bad_ttl,
                 RecordError::FromTheFuture => &mut self.future,
                 RecordError::Denied => &mut self.denied,
                 RecordError::Postponed => &mut self.postponed,

@@ -64,6 +64,9 @@ impl Add<Duration> for Instant {
 pub struct UnixTime(u64);
 
 impl UnixTime {
+    /// The expiry of a permanent key-value pair, which no clock reaches.
+    pub const NEVER: Self = Self(u64::MAX);
+
     /// From seconds since the epoch.
     #[must_use]
     pub const fn from_secs(secs: u64) -> Self {

@@ -25,7 +25,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::store::{Deferred, PendingStore, Purpose};
+use super::store::{Deferred, PendingStore, Purpose, refuse_permanent};
 use super::voters::Records;
 use crate::limits::quotas::is_within_quota;
 use crate::limits::source::Source;
@@ -103,9 +103,14 @@ impl<A: Address> Kademlia<A> {
         &mut self,
         from: &Contact<A>,
         reply_to: ReplyId,
-        entries: Vec<StoreEntry>,
+        mut entries: Vec<StoreEntry>,
         is_passed_on: bool,
     ) {
+        // A private network still repairs the permanent pairs that it has from its time as a cluster.
+        if self.config.network_kind != NetworkKind::Cluster && !is_passed_on {
+            refuse_permanent(&mut entries);
+        }
+
         let size = self.density().lower_bound();
         let source = Source::of(from);
         let mut pending = PendingStore {

@@ -417,6 +417,7 @@ mod tests {
                                 unix: at.unix,
                                 observed: to.address,
                                 version: None,
+                                network_kind: crate::NetworkKind::Open,
                             },
                             _ => Response::Nodes {
                                 closer: there.clone(),

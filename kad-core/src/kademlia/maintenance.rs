@@ -35,6 +35,7 @@ impl<A: Address> Kademlia<A> {
             // Checked periodically instead of at every PONG, because the first few readings may
             // come from wrong clocks.
             self.check_clock();
+            self.check_network_kind();
         }
         if self.replication.poll_heartbeat(&mut self.rng, now) {
             self.check_storing_nodes();
@@ -164,22 +165,6 @@ impl<A: Address> Kademlia<A> {
                     && self.now.monotonic.since(entry.last_seen) >= SMALL_NETWORK_IDLE_TIME
             };
             self.probe_all(contacts_of(self.table.contacts().filter(is_idle)));
-        }
-    }
-
-    /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn
-    /// their clocks if too few are known.
-    fn check_clock(&mut self) {
-        let count = self.clocks.take_pings();
-        let is_unread = |entry: &Entry<'_, A>| {
-            entry.failures == 0 && !self.clocks.has_reading(entry.contact.id)
-        };
-        self.probe_all(contacts_of(
-            self.table.contacts().filter(is_unread).take(count),
-        ));
-        let offset = self.clocks.offset(self.now, self.table.len());
-        if let Some(event) = self.clocks.check(offset) {
-            self.emit(event);
         }
     }
 

@@ -62,6 +62,8 @@ enum Phase {
     /// It waits for the join, or for earlier puts of its slot.
     Waiting,
     Running,
+    /// A running put waits for the clock of a contact.
+    AwaitingClock,
 }
 
 impl<A: Address> Operation<A> {
@@ -96,6 +98,16 @@ impl<A: Address> Operations<A> {
 
     pub(super) fn contains(&self, id: QueryId) -> bool {
         self.running.contains_key(&id) || self.batches.contains_key(&id)
+    }
+
+    /// Continues the puts that wait for the clock of a contact.
+    pub(super) fn on_clock_read(&mut self) {
+        for (&id, operation) in &mut self.running {
+            if operation.phase == Phase::AwaitingClock {
+                operation.phase = Phase::Running;
+                self.replies.push_back((id, Reply::Ready));
+            }
+        }
     }
 
     /// Whether an operation waits for an earlier put of its slot.
@@ -268,6 +280,8 @@ impl<A: Address> Kademlia<A> {
         let mut cx = Context {
             now: self.now,
             config: &self.config,
+            clocks: &self.clocks,
+            contacts: self.table.len(),
             versions: &mut self.operations.versions,
             limits: &mut self.operations.limits,
             lacks_peers,
@@ -284,7 +298,7 @@ impl<A: Address> Kademlia<A> {
             Machine::Get(get) => match get.advance(reply, &mut cx) {
                 Step::Do(action) => action,
                 Step::Done(result) => {
-                    let result = result.and_then(|found| get.conclude(found, cx.now.unix));
+                    let result = result.and_then(|found| get.conclude(found, &cx));
                     if let Some(record) = cx.restore {
                         self.restore_version(record);
                     }
@@ -307,6 +321,12 @@ impl<A: Address> Kademlia<A> {
             Action::Find(search) => self.start_read(id, search),
             Action::Send(write) => self.start_write(id, write),
             Action::Store(op) => self.ask_store(Purpose::Operation(id), op),
+            Action::ReadClocks => {
+                if let Some(put) = self.operations.running.get_mut(&id) {
+                    put.phase = Phase::AwaitingClock;
+                }
+                self.read_clocks();
+            }
             Action::Sleep(pause) => self
                 .timers
                 .set(Timer::Operation(id), self.now.monotonic + pause),

@@ -514,19 +514,7 @@ impl<A: Address> Kademlia<A> {
         let found = self
             .queries
             .find(|query| query.id == Some(id) && query.is_awaited());
-        let Some(handle) = found else {
-            return;
-        };
-
-        // The version may have reached its holders, and would end the lease of its predecessor. So the
-        // write goes on, without an event, and takes its own lease.
-        let has_capacity = self.queries.len() <= self.config.max_queries.saturating_mul(2)
-            && self.may_continue_in_background(handle);
-        let query = &mut self.queries[handle];
-        if has_capacity && query.owes_lease() {
-            query.id = None;
-            query.is_reported = true;
-        } else {
+        if let Some(handle) = found {
             self.remove_query(handle);
         }
     }
@@ -565,6 +553,7 @@ impl<A: Address> Kademlia<A> {
                 }
             }
             Task::Store(task) if task.reason() == StoreReason::Republish => {
+                self.replication.outdated.extend(task.outdated_slot());
                 self.continue_scan(task.is_stored_locally());
             }
             Task::FindNode(_) if is_own => self.on_refreshed(&query),
@@ -574,6 +563,7 @@ impl<A: Address> Kademlia<A> {
                 }
             }
             Task::AntiEntropy(task) if is_own => self.on_fetched(task),
+            Task::Single(task) if is_own && task.is_ping() => self.on_clock_read(),
             Task::Single(_) if is_own => self.on_size_reported(),
             Task::Census(task) => self.on_census(task),
             Task::IncomingOffer(task) => self.answer_offer(task),

@@ -13,7 +13,7 @@ use super::voters::Records;
 use crate::query::outcome::{Repaired, ReplicaCensus};
 use crate::query::{Query, Task};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner, holders};
-use crate::{Address, Duration, Event, Stats};
+use crate::{Address, Duration, Event, NetworkKind, Stats};
 
 /// In an open network, each half of a repair ends after this time, and a fetch continues with other
 /// peers. Peers that send one useless record every few seconds could otherwise keep this node from
@@ -187,6 +187,13 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn on_census(&mut self, task: &Census<A>) {
+        // A former holder of a permanent pair gets no updates, and would keep the old value for good.
+        if self.config.network_kind == NetworkKind::Cluster && self.replication.outdated.is_empty()
+        {
+            self.replication.outdated.extend(&task.outdated);
+            self.refetch_outdated();
+        }
+
         let census = task.replicas();
         match task.goal() {
             CensusGoal::Restore => {

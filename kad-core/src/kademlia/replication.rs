@@ -1,6 +1,7 @@
 //! Starts the queries that keep leased records at their holders. `src/replication.rs` has the
 //! overview.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::Kademlia;
@@ -64,7 +65,7 @@ impl<A: Address> Kademlia<A> {
         self.replication.is_scanning = true;
         let due = Due {
             within: Prefix::ALL,
-            after: None,
+            after: self.replication.scan_after.as_deref().copied(),
             due_by: self.now.unix,
             or_due_from: max_due_time(&self.config, self.now.unix),
             limit: DUE_BATCH,
@@ -77,6 +78,9 @@ impl<A: Address> Kademlia<A> {
         self.replication.more_due = due.len() >= MAX_REPUBLISHED_REGIONS;
         for DueRecord { record, .. } in due {
             self.republish(record);
+        }
+        if !self.replication.more_due {
+            self.replication.scan_after = None;
         }
     }
 
@@ -115,7 +119,7 @@ impl<A: Address> Kademlia<A> {
         let ttl = Duration::from_secs(record.expiry().secs_since(now));
         let due = Due {
             within: region,
-            after: None,
+            after: self.replication.scan_after.as_deref().copied(),
             due_by: now + self.config.republish_interval.min(ttl) / EARLY_DIVISOR,
             or_due_from: max_due_time(&self.config, now),
             limit: MAX_RECORDS,
@@ -149,14 +153,20 @@ impl<A: Address> Kademlia<A> {
         for record in done.unplaced.iter().take(self.republish_capacity()) {
             self.republish_single(record.clone());
         }
-        if done.has_store_failed {
-            self.replication.postpone_scan(self.now.monotonic);
+        if done.has_leftovers {
+            let replication = &mut self.replication;
+            replication.postpone_scan(self.now.monotonic);
+            replication.scan_after = replication
+                .scan_after
+                .take()
+                .max(done.last_slot().map(Box::new));
+            replication.more_due = true;
         }
-        self.continue_scan(done.records > 0 || !done.unplaced.is_empty());
+        self.continue_scan(done.records > 0 || done.has_leftovers || !done.unplaced.is_empty());
     }
 
     /// Gives outdated leases all queries except the query for records that expire soon.
-    fn refetch_outdated(&mut self) {
+    pub(super) fn refetch_outdated(&mut self) {
         while self.republish_capacity() > 1 {
             let Some(slot) = self.replication.outdated.pop_first() else {
                 break;
@@ -165,7 +175,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Reads a leased record of which another node has published a newer version. The read repair
+    /// Reads a local record of which another node has published a newer version. The read repair
     /// stores that version here. Otherwise the old version would return once the newer one has
     /// expired.
     fn refetch(&mut self, Slot { key, kind, .. }: Slot) {

@@ -202,12 +202,12 @@ impl<A: Address> Kademlia<A> {
             self.add_contact(from, rtt);
         }
         let rtt = rtt.unwrap_or_else(|| now.since(request.sent));
-        if let Response::Pong { unix, .. } = response
-            && self.table.get(from.id).is_some()
+        if let Response::Pong {
+            unix, network_kind, ..
+        } = response
         {
             // The peer read its clock half a round trip ago.
-            let subnet = from.address.subnets().map(|subnets| subnets.narrow);
-            self.clocks.read(from.id, subnet, unix, now.before(rtt / 2));
+            self.on_pong(from, unix, now.before(rtt / 2), network_kind);
         }
         if let Response::Nodes { closer, .. } = &response
             && let Some(own) = closer.iter().find(|contact| contact.id == self.local_id())

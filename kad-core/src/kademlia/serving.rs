@@ -49,6 +49,7 @@ impl<A: Address> Kademlia<A> {
                         unix,
                         observed,
                         version: None,
+                        network_kind: self.config.network_kind,
                     },
                 );
             }

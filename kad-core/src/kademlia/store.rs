@@ -9,13 +9,19 @@ use crate::limits::source::Source;
 use crate::operation::Reply;
 use crate::protocol::message::{FindValue, StoreEntry};
 use crate::record::Slot;
+use crate::replication::EXPIRY_INTERVAL;
 use crate::slab::Handle;
 use crate::{
-    Address, Contact, Instant, Key, Output, QueryId, ReplyId, StoreId, StoreOp, StoreReply, Verdict,
+    Address, Contact, Duration, Instant, Key, Kind, NetworkKind, Output, QueryId, RecordError,
+    ReplyId, StoreId, StoreOp, StoreReply, UnixTime, Verdict,
 };
 
 /// Operations that fail immediately for lack of a reply; further ones fail a minute later.
 const MAX_LOST_OPERATIONS: usize = 256;
+
+/// The interval at which expired records are removed while pairs with short TTLs arrive. Otherwise
+/// the store would need space for the writes of a whole [`EXPIRY_INTERVAL`].
+const SHORT_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An operation that the store has not answered yet.
 #[derive(Debug)]
@@ -82,9 +88,24 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn put_others(
         &mut self,
         purpose: Purpose<A>,
-        entries: Vec<StoreEntry>,
+        mut entries: Vec<StoreEntry>,
         source: Source,
     ) {
+        // A stranger must not get space for good.
+        if self.config.network_kind == NetworkKind::Open {
+            refuse_permanent(&mut entries);
+        }
+
+        let soon = self.now.unix + EXPIRY_INTERVAL;
+        let mut records = entries.iter().flat_map(|entry| &entry.record);
+        if self.config.network_kind == NetworkKind::Cluster
+            && records.any(|record| record.kind() == Kind::KeyValue && record.expiry() < soon)
+        {
+            self.replication
+                .expire_by(self.now.monotonic + SHORT_EXPIRY_INTERVAL);
+            self.set_maintenance_timer();
+        }
+
         let origin = Origin::Peer(source);
         self.ask_store(purpose, StoreOp::Put { entries, origin });
     }
@@ -124,6 +145,19 @@ impl<A: Address> Kademlia<A> {
             .collect();
         for handle in lost {
             self.on_store_reply(handle, StoreReply::Failed);
+        }
+    }
+}
+
+/// Refuses the entries whose records never expire.
+pub(super) fn refuse_permanent(entries: &mut [StoreEntry]) {
+    for entry in entries {
+        if entry
+            .record
+            .as_ref()
+            .is_ok_and(|record| record.expiry() == UnixTime::NEVER)
+        {
+            entry.refuse(RecordError::NotACluster);
         }
     }
 }

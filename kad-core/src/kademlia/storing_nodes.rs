@@ -82,8 +82,11 @@ impl<A: Address> Kademlia<A> {
             .count()
     }
 
-    /// The number of storing nodes, this one included.
-    pub(super) fn count_storing_nodes(&self) -> usize {
+    /// The number of storing nodes that this node counts, itself and the absent machines of a
+    /// cluster included. A node counts at most
+    /// [`MAX_STORING_NODES`](crate::replication::MAX_STORING_NODES) other nodes.
+    #[must_use]
+    pub fn count_storing_nodes(&self) -> usize {
         self.count_for_peers() + self.count_unmet()
     }
 

@@ -121,8 +121,9 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn is_surveying(&self) -> bool {
-        let asks_for_size =
-            |query: &Query<A>| query.id.is_none() && matches!(query.task, Task::Single(_));
+        let asks_for_size = |query: &Query<A>| {
+            query.id.is_none() && matches!(&query.task, Task::Single(task) if !task.is_ping())
+        };
         self.count_of_peers().is_none() && self.queries.values().any(asks_for_size)
     }
 

@@ -563,6 +563,7 @@ impl Transaction {
                 unix: now.unix,
                 observed: self.to,
                 version: None,
+                network_kind: crate::NetworkKind::Open,
             },
             (Some(_), _) => crate::protocol::message::Response::Nodes {
                 closer,

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 
 use crate::record::{
-    Content, MAX_CLOCK_SKEW, ReplicaClass, Slot, chosen_key, immutable_key, next_key_value,
+    Content, KeyValueVersion, MAX_CLOCK_SKEW, ReplicaClass, Slot, chosen_key, immutable_key,
     next_version, signed_key,
 };
 use crate::{Announcement, Duration, Key, Keypair, Kind, Record, RecordError, Rules, UnixTime};
@@ -99,7 +99,7 @@ impl Draft {
     }
 
     /// Makes the record that follows `previous`. It gets `version`, unless the draft has its own.
-    /// A key-value pair expires no earlier than `outlives`.
+    /// A key-value pair expires at `outlives`, or at its end if that is later.
     pub(super) fn sign(
         &self,
         previous: Option<&Record>,
@@ -112,13 +112,21 @@ impl Draft {
         match self {
             Self::Immutable(value) => Record::immutable(value, now + ttl, rules, now),
             Self::Pair { writer, key, .. } => {
-                let mut pair = next_key_value(previous, key, self.value(), ttl, rules, now);
-                pair.version = version;
-                pair.expiry = pair.expiry.max(outlives);
+                let pair = KeyValueVersion {
+                    key,
+                    version,
+                    issued: now,
+                    expiry: outlives.max(now + ttl),
+                    end: now + ttl,
+                    value: self.value(),
+                };
 
                 // A hostile writer may have used the greatest version that the holders accept, and
                 // their clocks may be ahead of this clock.
-                let latest = UnixTime::from_micros(version).max(pair.expiry - rules.max_ttl);
+                let mut latest = UnixTime::from_micros(version);
+                if pair.expiry != UnixTime::NEVER {
+                    latest = latest.max(pair.expiry - rules.max_ttl);
+                }
                 let holders_clock = (latest - MAX_CLOCK_SKEW).clamp(now, now + MAX_CLOCK_SKEW);
                 Record::key_value(writer, &pair, rules, holders_clock)
             }
@@ -158,15 +166,15 @@ impl From<Record> for Draft {
 #[non_exhaustive]
 #[must_use]
 pub struct PutOptions {
-    /// The TTL, from 1 s to the maximum of the network. By default a key-value pair is republished
-    /// until it is overwritten, and other records last for [`DEFAULT_TTL`]. A deletion always has
-    /// the maximum TTL.
+    /// The TTL, from 1 s to the maximum of the network. By default a key-value pair
+    /// [stays](super::Retention) until it is overwritten, and other records last for
+    /// [`DEFAULT_TTL`]. A deletion ignores this option.
     pub ttl: Option<Duration>,
     /// Whether this node takes a *lease*: it keeps a replica, and stores the record again before it
     /// expires. The TTL must then be at least 10 s. Default false.
     ///
     /// A new version of a leased record stays leased, also without this option. Only a key-value
-    /// pair with a TTL ends the lease of its predecessor.
+    /// pair that is not a lease ends the lease of its predecessor.
     pub republish: bool,
     /// The number of acknowledgements after which the put returns, and without which it fails.
     /// Default: the [quorum rule](crate::quorum). With this option, a put also proceeds after a

@@ -7,7 +7,8 @@ use core::fmt;
 use crate::quorum::{ReplicaCount, Shortfall};
 use crate::{Duration, QueryError, RecordError};
 
-/// A failed put. It has added no lease.
+/// A failed put. It has added a lease only for a key-value pair that may spread, as that pair
+/// ends the lease of its predecessor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutError {

@@ -8,7 +8,7 @@ use crate::driver::input::Approval;
 use crate::driver::output::Check;
 use crate::query::outcome::Found;
 use crate::record::Slot;
-use crate::{Key, Kind, QueryError, Read, Record, StoreOp, StoreReply, UnixTime};
+use crate::{Key, Kind, QueryError, Read, Record, StoreOp, StoreReply};
 
 /// The fields of [`Command::Get`](crate::Command::Get).
 #[derive(Debug, Clone, Copy)]
@@ -101,7 +101,21 @@ impl<A> Get<A> {
 
     /// The result for the application. Without a quorum, neither an empty result nor a deletion
     /// shows that the key has no value.
-    pub(crate) fn conclude(&self, found: Found<A>, now: UnixTime) -> Result<Found<A>, QueryError> {
+    pub(crate) fn conclude(
+        &self,
+        found: Found<A>,
+        cx: &Context<'_>,
+    ) -> Result<Found<A>, QueryError> {
+        // Holders keep a pair after its end, so only their clocks show that it has not ended yet.
+        let now = cx.now.unix;
+        let ends_only_here = |record: &Record| {
+            let peers_time = || cx.clocks.time_of_peers(cx.now, cx.contacts);
+            record.kind() == Kind::KeyValue && !record.is_live(now) && record.is_live(peers_time())
+        };
+        if found.records.iter().any(ends_only_here) {
+            return Err(QueryError::WrongClock);
+        }
+
         let has_found = match (self.search.read, self.search.kind) {
             (Read::CountReplicas, _) => !found.holders.is_empty(),
             (_, Kind::Immutable) => !found.records.is_empty(),

@@ -19,20 +19,22 @@ use alloc::vec::Vec;
 use core::mem;
 
 use super::{
-    Action, Context, DEFAULT_TTL, Draft, Get, PutError, PutErrorKind, PutOptions, Reply, Search,
-    Step, Writer,
+    Action, Context, DEFAULT_TTL, Draft, Get, PutError, PutErrorKind, PutOptions, Reply, Retention,
+    Search, Step, Writer,
 };
+use crate::clocks::Agreement;
 use crate::driver::input::Approval;
 use crate::driver::output::Check;
 use crate::limits::source::Source;
 use crate::query::outcome::{Found, Stored, Written};
 use crate::quorum::{Reason, Wait, majority};
 use crate::record::{
-    MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, Slot, is_republishable, next_version_number, precedence,
+    CLOCK_TOLERANCE, MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, Slot, is_republishable,
+    next_version_number, precedence,
 };
 use crate::{
-    Address, Duration, Instant, Kind, Now, QueryError, Read, Record, StoreOp, StoreReply, UnixTime,
-    Verdict,
+    Address, Duration, Instant, Kind, NetworkKind, Now, QueryError, Read, Record, RecordError,
+    StoreOp, StoreReply, UnixTime, Verdict,
 };
 
 /// The most versions that one put sends.
@@ -63,7 +65,10 @@ pub(crate) struct Write {
 pub(crate) struct Put<A> {
     draft: Draft,
     options: PutOptions,
+    /// The TTL, unless the record is permanent.
     ttl: Duration,
+    /// Whether this is the put of a pair, and its holders are taken to accept permanent versions.
+    is_in_cluster: bool,
     writer: Writer,
     /// The readings of the wall clock and of the monotonic clock at the start.
     started: (Duration, Instant),
@@ -71,7 +76,7 @@ pub(crate) struct Put<A> {
     record: Record,
     /// The newest known version before this put.
     previous: Option<Record>,
-    /// The expiry of an earlier version, as holders have reported it.
+    /// The latest expiry of the earlier versions that this put has met.
     outlives: UnixTime,
     /// Whether this is the put of a pair, and no quorum has been read since it began.
     is_blind: bool,
@@ -89,6 +94,8 @@ pub(crate) struct Put<A> {
 enum State<A> {
     /// Its turn.
     Queued,
+    /// The clocks of peers.
+    ReadingClocks,
     /// The newest version, which the new version has to follow.
     Reading(Get<A>),
     /// The driver's approval of the record.
@@ -145,12 +152,15 @@ impl<A: Address> Put<A> {
         if ttl.saturating_add(tolerance) < min {
             return Err(PutErrorKind::TtlTooShort { min });
         }
+        if matches!(draft, Draft::Pair { .. }) && ttl.as_secs() > rules.max_ttl.as_secs() {
+            return Err(RecordError::BadTtl.into());
+        }
 
         let clock = writer.clock.unwrap_or_else(|| now.unix.since_epoch());
         let record = draft.sign(
             None,
             next_version_number(0, clock),
-            now.unix,
+            now.unix + rules.max_ttl,
             ttl,
             rules,
             now.unix,
@@ -171,6 +181,7 @@ impl<A: Address> Put<A> {
             options,
             ttl,
             writer,
+            is_in_cluster: false,
             started: (clock, now.monotonic),
             record,
             previous: None,
@@ -197,7 +208,8 @@ impl<A: Address> Put<A> {
         cx: &mut Context<'_>,
     ) -> Step<Result<Written<A>, PutError>> {
         let next = match (mem::replace(&mut self.state, State::Queued), reply) {
-            (State::Queued, _) => self.begin(cx),
+            (State::Queued, _) => self.check_clock(false, cx),
+            (State::ReadingClocks, _) => self.check_clock(true, cx),
             (State::Reading(get), reply) => self.read(get, reply, cx),
             (State::Checking, Reply::Store(reply)) => self.on_checked(reply),
             (State::Sending, Reply::Sent(Ok(stored))) => self.on_sent(stored, cx),
@@ -220,6 +232,38 @@ impl<A: Address> Put<A> {
         }
     }
 
+    /// Begins once the peers are known to accept the dates of the record. A version from the future
+    /// must not reach any store: when its time comes, it would replace all writes since.
+    fn check_clock(&mut self, has_asked: bool, cx: &mut Context<'_>) -> Next<A> {
+        if self.record.kind() == Kind::Immutable || cx.contacts == 0 {
+            return self.begin(cx);
+        }
+
+        let now = cx.now.unix;
+        let accepts = |peers_time| self.is_valid_at(peers_time, now);
+        match cx.clocks.agreement(cx.now, accepts) {
+            Agreement::Agreed => self.begin(cx),
+            Agreement::Disagreed if has_asked => Err(QueryError::WrongClock.into()),
+            // No peer answers, so the quorum decides.
+            Agreement::Unknown if has_asked => {
+                cx.lacks_peers = true;
+                self.begin(cx)
+            }
+            _ => Ok(self.wait(State::ReadingClocks, Action::ReadClocks)),
+        }
+    }
+
+    /// Whether a peer with this clock would accept and serve a record that is written `now`.
+    fn is_valid_at(&self, peers_time: UnixTime, now: UnixTime) -> bool {
+        let (issued, end) = match &self.draft {
+            Draft::Record(record) => (record.issued().unwrap_or(now), record.end()),
+            // A writer that is further behind cannot read the version that it has to outbid.
+            Draft::Pair { .. } => (now, now + self.ttl.min(MAX_CLOCK_SKEW)),
+            _ => (now, now + self.ttl),
+        };
+        (issued - MAX_CLOCK_SKEW..end).contains(&peers_time)
+    }
+
     fn begin(&mut self, cx: &mut Context<'_>) -> Next<A> {
         // The writer's limit is below the limit of the holders, so it sends no version that only
         // some holders accept.
@@ -235,6 +279,9 @@ impl<A: Address> Put<A> {
             cx.limits.record(slot, Source::UNKNOWN, cx.now.monotonic);
         }
 
+        self.is_in_cluster = matches!(self.draft, Draft::Pair { .. })
+            && cx.config.network_kind == NetworkKind::Cluster;
+
         // A put that is likely to fail reads first, so that it fails while it has changed nothing.
         self.is_blind = self.sets_pair() && !cx.lacks_peers;
         let has_predecessor = matches!(self.draft, Draft::Pair { .. } | Draft::Signed { .. });
@@ -246,7 +293,7 @@ impl<A: Address> Put<A> {
 
         // The wait for the join, or for an earlier put, must not shorten the TTL.
         let cached = self.previous.as_ref().map(|previous| previous.version());
-        if cached.is_some() || cx.now.monotonic > self.started.1 {
+        if cached.is_some() || self.is_in_cluster || cx.now.monotonic > self.started.1 {
             self.sign(cached.unwrap_or(0), cx.now)?;
         }
         Ok(self.check())
@@ -254,6 +301,16 @@ impl<A: Address> Put<A> {
 
     const fn sets_pair(&self) -> bool {
         matches!(self.draft, Draft::Pair { value: Some(_), .. })
+    }
+
+    /// Whether the holders keep this pair or its deletion for good.
+    fn is_permanent(&self) -> bool {
+        self.is_in_cluster && (self.options.ttl.is_none() || !self.sets_pair())
+    }
+
+    /// Whether the local store keeps the record for republishing.
+    fn republishes(&self) -> bool {
+        self.options.republish && !self.is_permanent()
     }
 
     fn get(&self, read: Read) -> Get<A> {
@@ -271,6 +328,12 @@ impl<A: Address> Put<A> {
             Step::Done(result) => result,
         };
         self.previous = self.predecessor(result)?;
+
+        // This node has written such a pair on its own while its clock was ahead. No valid version
+        // can outbid it, so its store gives it up for the new version.
+        self.previous.take_if(|previous| {
+            previous.kind() == Kind::KeyValue && previous.is_postdated(cx.now.unix)
+        });
         let current = self.previous.as_ref().map(|previous| previous.version());
         let newest = current.unwrap_or(0);
 
@@ -320,16 +383,37 @@ impl<A: Address> Put<A> {
     /// Signs a version that is greater than `after`.
     fn sign(&mut self, after: u64, now: Now) -> Result<(), PutErrorKind> {
         let version = next_version_number(after, self.clock(now));
-        let previous = self.previous.as_ref();
+        let ttl = if self.is_permanent() {
+            Duration::MAX
+        } else {
+            self.ttl
+        };
         self.record = self.draft.sign(
-            previous,
+            self.previous.as_ref(),
             version,
-            self.outlives,
-            self.ttl,
+            self.remembered_until(now.unix),
+            ttl,
             &self.writer.rules,
             now.unix,
         )?;
         Ok(())
+    }
+
+    /// The earliest expiry of a pair; `retention.rs` has the table.
+    fn remembered_until(&self, now: UnixTime) -> UnixTime {
+        let previous = self.previous.as_ref().map(|previous| previous.expiry());
+        let met = self.outlives.max(previous.unwrap_or_default());
+        let longest = now + self.writer.rules.max_ttl;
+
+        if self.is_in_cluster && self.options.republish {
+            UnixTime::NEVER
+        } else if self.is_in_cluster {
+            met
+        } else if met == UnixTime::NEVER {
+            longest
+        } else {
+            met.max(longest)
+        }
     }
 
     /// The wall clock, with the precision of the monotonic clock.
@@ -380,7 +464,7 @@ impl<A: Address> Put<A> {
         let write = Write {
             record: self.record.clone(),
             expected: options.expected,
-            republish: options.republish,
+            republish: self.republishes(),
             wait,
             is_blind: self.is_blind,
             verifies_conflicts: self.record.kind().has_one_version() && !self.has_false_report,
@@ -393,15 +477,28 @@ impl<A: Address> Put<A> {
         stored.count = stored.count.limited_to(limit);
 
         // Without the verdict of a peer, a blind write has skipped the local store too.
-        let is_unanswered = stored.holders.is_empty() && stored.refused.is_empty() && !stored.local;
+        let is_unanswered = stored.holders.is_empty()
+            && stored.refused.is_empty()
+            && !stored.local
+            && stored.leased.is_none();
         let needs_no_peer = self
             .options
             .quorum
             .unwrap_or(stored.count.replication_factor)
             <= 1;
         if self.is_blind && is_unanswered && needs_no_peer {
-            self.is_blind = false;
-            return self.read(self.get(Read::Quorum), Reply::Ready, cx);
+            return self.read_and_retry(cx);
+        }
+
+        let refusal = Verdict::Refused(RecordError::NotACluster);
+        let is_permanence_refused = stored.refusals().any(|verdict| verdict == refusal);
+        if self.is_in_cluster
+            && is_permanence_refused
+            && !stored.is_contested
+            && self.check_quorum(&stored).is_err()
+        {
+            self.is_in_cluster = false;
+            return self.read_and_retry(cx);
         }
 
         let next = self.record.version().saturating_add(1);
@@ -413,6 +510,12 @@ impl<A: Address> Put<A> {
             None => return self.judge(stored, cx),
         };
         self.verify(self.get(read), Box::new(stored), Reply::Ready, cx)
+    }
+
+    /// Continues with a version that is not blind, which holders take whatever its expiry.
+    fn read_and_retry(&mut self, cx: &mut Context<'_>) -> Next<A> {
+        self.is_blind = false;
+        self.read(self.get(Read::Quorum), Reply::Ready, cx)
     }
 
     fn verify(
@@ -451,7 +554,7 @@ impl<A: Address> Put<A> {
         self.check_quorum(&stored)?;
         Ok(Step::Done(Written {
             is_superseded: true,
-            ..self.written(*stored, cx.now)
+            ..self.written(*stored, cx)
         }))
     }
 
@@ -460,17 +563,28 @@ impl<A: Address> Put<A> {
     fn judge(&mut self, stored: Stored<A>, cx: &mut Context<'_>) -> Next<A> {
         match stored.leased {
             // The deadline has passed while the local store was still writing the lease.
-            None if self.is_blind && self.takes_lease() && !stored.holders.is_empty() => {
+            None if self.sets_pair() && self.takes_lease() => {
                 return Err(PutErrorKind::StoreFailed);
             }
             None | Some(Verdict::Stored | Verdict::Unchanged) => {}
             Some(Verdict::Stale { current } | Verdict::Conflict { current }) => {
                 return self.outbid(current, cx.now);
             }
-            Some(Verdict::Outlived { expiry }) => return self.outlive(expiry, cx.now),
-            Some(Verdict::Full | Verdict::KeyFull) => return Err(PutErrorKind::StoreFull),
+            Some(Verdict::Outlived { expiry }) => return self.outlive(expiry, cx),
+            Some(Verdict::Full | Verdict::KeyFull) => {
+                // A pair is sent only after its lease is stored.
+                self.attempts -= usize::from(self.sets_pair());
+                return Err(PutErrorKind::StoreFull);
+            }
             Some(Verdict::Refused(error)) => return Err(error.into()),
             Some(_) => return Err(PutErrorKind::StoreFailed),
+        }
+
+        // In a cluster, even one holder would keep its older version beyond this version.
+        if self.is_in_cluster
+            && let Some(expiry) = stored.refusals().filter_map(later_expiry).max()
+        {
+            return self.outlive(expiry, cx);
         }
 
         // A report has ended the wait for W acknowledgements, so the put has to wait for them now.
@@ -481,19 +595,24 @@ impl<A: Address> Put<A> {
 
         let Err(error) = self.check_quorum(&stored) else {
             cx.versions.observe(self.record.clone(), cx.now.unix);
-            return Ok(Step::Done(self.written(stored, cx.now)));
+            return Ok(Step::Done(self.written(stored, cx)));
         };
 
         let has_versions = self.record.kind() != Kind::Immutable;
         let is_ahead = UnixTime::from_micros(self.record.version()) > cx.now.unix;
         let may_retry = matches!(self.draft, Draft::Pair { .. }) && self.attempts < MAX_ATTEMPTS;
+        let soon = cx.now.unix + 2 * CLOCK_TOLERANCE;
         let reason = stored.count.cause.map(|cause| cause.reason);
         match (reason.filter(|_| has_versions), reported_version(&stored)) {
             (Some(Reason::NewerVersion), Some(current)) => self.outbid(current, cx.now),
             (Some(Reason::NewerVersion), None) if let Some(expiry) = reported_expiry(&stored) => {
-                self.outlive(expiry, cx.now)
+                self.outlive(expiry, cx)
             }
             (Some(Reason::Clock), _) if may_retry && is_ahead => Ok(self.pause()),
+            // A short TTL has ended on the way, and the version still has to replace its predecessor.
+            (Some(Reason::Clock), _) if may_retry && self.record.expiry() < soon => {
+                self.outlive(soon, cx)
+            }
             (Some(Reason::RateLimited), _) if may_retry => Ok(self.pause()),
             (Some(Reason::RateLimited), _) => Err(PutErrorKind::RateLimited),
             _ => Err(error),
@@ -513,9 +632,14 @@ impl<A: Address> Put<A> {
     }
 
     /// Sends a version that lasts as long as an earlier version.
-    fn outlive(&mut self, expiry: UnixTime, now: Now) -> Next<A> {
+    fn outlive(&mut self, expiry: UnixTime, cx: &mut Context<'_>) -> Next<A> {
+        // The holders are, or once were, part of a cluster.
+        if expiry == UnixTime::NEVER && self.is_blind && !self.is_in_cluster {
+            return self.read_and_retry(cx);
+        }
+
         self.outlives = self.outlives.max(expiry);
-        self.outbid(self.record.version(), now)
+        self.outbid(self.record.version(), cx.now)
     }
 
     /// Sends a version after `current`, if the last write wins for this kind of record.
@@ -523,6 +647,9 @@ impl<A: Address> Put<A> {
         let may_outbid = matches!(self.draft, Draft::Pair { .. } | Draft::Provider { .. });
         // A clock within the tolerance of the holders may have produced the version.
         let is_plausible = UnixTime::from_micros(current) <= now.unix + 2 * MAX_CLOCK_SKEW;
+        if !is_plausible && matches!(self.draft, Draft::Pair { .. }) {
+            return Err(QueryError::WrongClock.into());
+        }
         if !may_outbid || !is_plausible || self.attempts >= MAX_ATTEMPTS {
             return Err(PutErrorKind::Conflict {
                 current: Some(current),
@@ -534,15 +661,30 @@ impl<A: Address> Put<A> {
         Ok(self.send())
     }
 
-    fn written(&self, stored: Stored<A>, now: Now) -> Written<A> {
+    fn written(&self, stored: Stored<A>, cx: &Context<'_>) -> Written<A> {
+        let retention = if self.record.end() == UnixTime::NEVER {
+            Retention::Permanent
+        } else if self.takes_lease() {
+            let max_ttl = self.writer.rules.max_ttl;
+            Retention::lease(
+                self.record.kind(),
+                self.ttl,
+                max_ttl,
+                cx.config.republish_interval,
+            )
+        } else {
+            Retention::Expiring
+        };
+
         let previous = self
             .previous
             .as_ref()
-            .filter(|previous| previous.is_live(now.unix) && !self.sets_pair());
+            .filter(|previous| previous.is_live(cx.now.unix) && !self.sets_pair());
         Written {
             key: self.record.key(),
             version: self.record.version(),
             expires: self.record.end(),
+            retention,
             previous: previous.map(|previous| previous.version()),
             is_superseded: false,
             replicas: stored.count,
@@ -552,13 +694,13 @@ impl<A: Address> Put<A> {
     }
 
     fn takes_lease(&self) -> bool {
-        self.options.republish && !self.record.is_tombstone()
+        self.republishes() && !self.record.is_tombstone()
     }
 
     /// Whether a success ends the lease of an earlier version. If this node is not a holder, its
     /// store would still republish that version.
     fn replaces_lease(&self) -> bool {
-        !self.options.republish && self.record.kind() == Kind::KeyValue
+        !self.republishes() && self.record.kind() == Kind::KeyValue
     }
 
     fn finish(
@@ -567,13 +709,9 @@ impl<A: Address> Put<A> {
     ) -> Step<Result<Written<A>, PutError>> {
         let ends_lease = match &result {
             Ok(_) => self.replaces_lease() && self.was_leased,
-            // The version spreads when the partition ends, and ends the lease of its predecessor.
-            // Without a new lease, the key would lose both values.
-            Err(PutErrorKind::QuorumNotMet { replicas, .. })
-                if self.is_blind && replicas.is_partitioned() =>
-            {
-                false
-            }
+            // A pair that spreads ends the lease of its predecessor on another node. Without a new
+            // lease, the key would lose both values.
+            Err(error) if self.sets_pair() && !is_refused_for_good(error) => false,
             Err(_) => self.takes_lease() && self.attempts > 0 && !self.was_leased,
         };
         if !ends_lease {
@@ -598,6 +736,20 @@ impl<A: Address> Put<A> {
     }
 }
 
+/// Whether all peers have refused a record, and will refuse it again.
+fn is_refused_for_good(error: &PutErrorKind) -> bool {
+    let PutErrorKind::QuorumNotMet { shortfall, .. } = error else {
+        return false;
+    };
+    shortfall.cause.is_some_and(|cause| {
+        cause.is_unanimous
+            && matches!(
+                cause.reason,
+                Reason::Denied | Reason::Invalid | Reason::UnknownKind
+            )
+    })
+}
+
 /// Whether a blind write lacks a read quorum of acknowledgements from nodes that would know a newer
 /// version.
 fn relies_on_joining_nodes<A>(stored: &Stored<A>, cx: &Context<'_>) -> bool {
@@ -616,10 +768,14 @@ fn reported_version<A: Address>(stored: &Stored<A>) -> Option<u64> {
 
 /// The later expiry that verdicts report.
 fn reported_expiry<A: Address>(stored: &Stored<A>) -> Option<UnixTime> {
-    median_report(stored, |verdict| match verdict {
+    median_report(stored, later_expiry)
+}
+
+const fn later_expiry(verdict: Verdict) -> Option<UnixTime> {
+    match verdict {
         Verdict::Outlived { expiry } => Some(expiry),
         _ => None,
-    })
+    }
 }
 
 /// The median of what the subnets report, which one subnet cannot raise.

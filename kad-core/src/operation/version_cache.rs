@@ -49,7 +49,7 @@ impl VersionCache {
     ) -> Option<Record> {
         let cached = self
             .remove(slot)
-            .filter(|entry| entry.record.expiry() > now);
+            .filter(|entry| entry.record.expiry() > now && !entry.record.is_postdated(now));
         let repaired = cached.as_ref().and_then(|entry| entry.repaired);
         // Of two equal versions, `max_by` returns the last.
         let versions = cached.map(|entry| entry.record).into_iter().chain(found);

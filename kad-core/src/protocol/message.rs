@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use crate::protocol::call::{Call, CallAnswer};
 use crate::record::{Kind, RawRecord, Record, RecordError, Rules, Verdict};
 use crate::replication::summary::{Difference, Fingerprint, Segment};
-use crate::{Contact, Key, NodeId, Subkey, UnixTime};
+use crate::{Contact, Key, NetworkKind, NodeId, Subkey, UnixTime};
 
 /// Most contacts in a response. k is at most this.
 pub const MAX_CLOSER: usize = 32;
@@ -252,6 +252,8 @@ pub enum Response<A, R = Record> {
         observed: A,
         /// The software version of the responder. The core leaves it to the codec.
         version: Option<String>,
+        /// The kind of network for which the responder is set up.
+        network_kind: NetworkKind,
     },
     /// To FIND_NODE: the closest known contacts to the target, 1.25 k and at most [`MAX_CLOSER`],
     /// sorted by round-trip time.
@@ -342,6 +344,10 @@ pub enum Coverage {
     /// send this value.
     #[cfg_attr(feature = "serde", serde(skip))]
     Postponed,
+    /// The requester has removed a record that has expired or is from the future by its own clock.
+    /// Peers do not send this value.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    WrongClock,
 }
 
 impl Coverage {

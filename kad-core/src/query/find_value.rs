@@ -484,7 +484,10 @@ impl<A: Address> FindValueTask<A> {
 
 /// Whether the key is known to have records that an answer lacks.
 const fn lacks_records(coverage: Coverage) -> bool {
-    matches!(coverage, Coverage::Partial | Coverage::Postponed)
+    matches!(
+        coverage,
+        Coverage::Partial | Coverage::Postponed | Coverage::WrongClock
+    )
 }
 
 /// The id of a holder; `None` for this node.

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::operation::error::PutError;
+use crate::operation::retention::Retention;
 use crate::protocol::message::Failure;
 use crate::quorum::{ReplicaCount, Shortfall};
 use crate::record::{Record, Verdict};
@@ -130,8 +131,10 @@ pub struct Written<A> {
     pub key: Key,
     /// The version; 0 for an immutable value.
     pub version: u64,
-    /// When the record ends, unless it is republished.
+    /// When the record ends, unless it is republished; [`UnixTime::NEVER`] for a permanent pair.
     pub expires: UnixTime,
+    /// What keeps the record in the network.
+    pub retention: Retention,
     /// The version of the live value that the put has replaced or deleted. Only the writes of
     /// signed records and the deletions of key-value pairs read it.
     pub previous: Option<u64>,
@@ -321,6 +324,9 @@ pub enum QueryError {
     Undecided,
     /// The node was still joining at the deadline of the operation.
     StillJoining,
+    /// The clock of this node disagrees with the clocks of its peers, by so much that they would
+    /// judge the dates of the record differently.
+    WrongClock,
 }
 
 impl core::fmt::Display for QueryError {
@@ -336,6 +342,7 @@ impl core::fmt::Display for QueryError {
             Self::QuorumNotMet(shortfall) => return shortfall.fmt(f),
             Self::Undecided => "this node cannot validate the record yet",
             Self::StillJoining => "this node is still joining its network",
+            Self::WrongClock => "this node's clock disagrees with the clocks of its peers",
             Self::Incomplete => "not all records could be compared",
         })
     }

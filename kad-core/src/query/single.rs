@@ -26,6 +26,10 @@ impl<A> SingleRequest<A> {
         }
     }
 
+    pub(crate) const fn is_ping(&self) -> bool {
+        matches!(self.request, Request::Ping)
+    }
+
     /// Nothing is sent if the contact is the `local` node.
     pub(crate) fn new(local: NodeId, contact: Contact<A>, request: Request) -> Self {
         Self {
@@ -61,6 +65,7 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
                 unix,
                 observed,
                 version,
+                ..
             }) => {
                 let rtt = end.stats.elapsed;
                 Event::Pong(end.with(Some(outcome::Pong {

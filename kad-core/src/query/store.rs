@@ -21,8 +21,8 @@ use crate::query::task::{
     InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
 };
 use crate::quorum::{Reason, Vote, Voters, Wait, majority};
-use crate::record::{Kind, Record};
-use crate::replication::replicas::{Next, Payload, Replicas};
+use crate::record::{Kind, Record, Slot};
+use crate::replication::replicas::{Next, Payload, Replicas, needs_lease_first};
 use crate::replication::{PlacementPolicy, holders};
 use crate::routing::density::SybilDefence;
 use crate::{Address, Contact, Event, Key, NodeId, StoreReply};
@@ -142,12 +142,16 @@ impl<A: Address> StoreTask<A> {
         matches!(self.reason, StoreReason::Publish { republish: true })
     }
 
-    /// [`Query::owes_lease`](super::Query::owes_lease).
-    pub(crate) fn owes_lease(&self) -> bool {
-        self.is_blind
-            && self.takes_lease()
-            && self.local == LocalOp::NotStarted
-            && self.replicas.len() > 0
+    /// Whether the record is sent only once the local store has leased it.
+    fn leases_first(&self) -> bool {
+        self.takes_lease() && self.expected.is_none() && needs_lease_first(&self.record)
+    }
+
+    /// The slot of a lease whose holders have a newer version.
+    pub(crate) fn outdated_slot(&self) -> Option<Slot> {
+        self.replicas
+            .is_outdated(&self.policy)
+            .then(|| self.record.slot())
     }
 
     /// Whether the local store has acknowledged the record and its next due time.
@@ -221,7 +225,8 @@ impl<A: Address> StoreTask<A> {
 
     /// Whether the local replica has yet to be written, and may be.
     fn may_write_locally(&self) -> bool {
-        self.local == LocalOp::NotStarted && (!self.is_blind || self.replicas.has_reached_peer())
+        let waits_for_peer = self.is_blind && !self.takes_lease();
+        self.local == LocalOp::NotStarted && (!waits_for_peer || self.replicas.has_reached_peer())
     }
 
     /// Whether the local replica is written before the closest nodes have answered.
@@ -299,8 +304,9 @@ impl<A: Address> StoreTask<A> {
             return QueryAction::AddKnownNodes;
         }
 
-        let is_leased =
-            self.reason == StoreReason::Republish || self.takes_lease() && self.is_stored_locally();
+        let is_leased = self.reason == StoreReason::Republish
+            && !self.replicas.is_refused_for_date()
+            || self.takes_lease() && self.is_stored_locally();
         if is_leased && self.schedule == LocalOp::NotStarted {
             self.schedule = LocalOp::Pending;
             return QueryAction::PutLeased {
@@ -416,6 +422,10 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         if self.writes_locally_now(lookup) {
             return self.put_locally();
         }
+        if self.leases_first() && !self.is_stored_locally() {
+            return QueryAction::finish_if(self.local == LocalOp::Done);
+        }
+
         match lookup.next() {
             Step::Ask(contact) if self.may_store(lookup, contact.id) => self.add_replica(contact),
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
@@ -487,8 +497,9 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     }
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let has_outcome =
-            self.replicas.has_outcome() || self.is_blind && self.policy.holder_id.is_some();
+        let has_outcome = self.replicas.has_outcome()
+            || self.is_blind && self.policy.holder_id.is_some()
+            || self.leases_first() && !self.is_stored_locally();
         let outcome = has_outcome.then(|| Stored {
             is_contested: self.is_contested,
             ..self

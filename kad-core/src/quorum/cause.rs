@@ -18,8 +18,10 @@ pub enum Reason {
     KeyFull,
     /// The TTL exceeds the limit of the node, or of its version of the record type.
     TtlTooLong,
-    /// By the node's clock, the record has expired or is from the future.
+    /// By the clock of the node that receives it, the record has expired or is from the future.
     Clock,
+    /// The node is not part of a cluster, and so refuses a permanent pair.
+    NotACluster,
     /// The record fails another check of the node.
     Invalid,
     /// The validator or the deny list of the node refuses the record.
@@ -63,6 +65,7 @@ impl Reason {
             Verdict::Refused(RecordError::UnknownKind) => Self::UnknownKind,
             Verdict::Refused(RecordError::BadTtl) => Self::TtlTooLong,
             Verdict::Refused(RecordError::Expired | RecordError::FromTheFuture) => Self::Clock,
+            Verdict::Refused(RecordError::NotACluster) => Self::NotACluster,
             Verdict::Refused(RecordError::Denied) => Self::Denied,
             Verdict::Refused(RecordError::Postponed) => Self::Postponed,
             Verdict::Refused(_) => Self::Invalid,
@@ -103,7 +106,8 @@ impl fmt::Display for Cause {
             Reason::Full => write!(f, "{nodes} {is} full"),
             Reason::KeyFull => write!(f, "{nodes} {has} too many entries under this key"),
             Reason::TtlTooLong => write!(f, "the TTL exceeds the limit of {count} peer{s}"),
-            Reason::Clock => write!(f, "the writer's clock disagrees with {count} peer{s}"),
+            Reason::Clock => write!(f, "this node's clock disagrees with {count} peer{s}"),
+            Reason::NotACluster => write!(f, "{nodes} {is} not set up for a cluster"),
             Reason::Invalid => write!(f, "it fails the checks of {nodes}"),
             Reason::Denied => write!(f, "the validator or the deny list of {nodes} refuses it"),
             Reason::Postponed => write!(f, "{count} validator{s} {has} postponed it"),

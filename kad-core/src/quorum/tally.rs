@@ -330,6 +330,7 @@ impl Tally {
             Reason::RateLimited,
             Reason::TtlTooLong,
             Reason::Clock,
+            Reason::NotACluster,
             Reason::Invalid,
             Reason::Denied,
             Reason::NotAdmitted,

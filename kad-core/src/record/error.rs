@@ -38,6 +38,8 @@ pub enum RecordError {
     /// The [check](super::RecordType::check) of its type has failed for this reason. Messages do not
     /// carry the reason, so it is empty in the verdict of a peer.
     Invalid(#[cfg_attr(feature = "serde", serde(skip))] &'static str),
+    /// The key-value pair never expires, and the node is not part of a cluster.
+    NotACluster,
 }
 
 impl fmt::Display for RecordError {
@@ -56,6 +58,7 @@ impl fmt::Display for RecordError {
             Self::FromTheFuture => "the record was issued in the future",
             Self::Denied => "the node's policy denies the record",
             Self::Postponed => "the node cannot validate the record yet",
+            Self::NotACluster => "only a cluster stores permanent pairs",
             Self::Invalid("") => "the record is not valid for its type",
             Self::Invalid(reason) => return write!(f, "invalid record: {reason}"),
         })

@@ -17,8 +17,9 @@ use core::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 
 use super::{
-    Checked, Content, Kind, MAX_KEY, MAX_PROVIDER_PAYLOAD, MAX_SIGNED_VALUE, MAX_TYPED_VALUE,
-    MAX_VALUE, RecordError, RecordTypeId, ReplicaClass, chosen_key, immutable_key, signed_key,
+    Checked, Content, Kind, MAX_CLOCK_SKEW, MAX_KEY, MAX_PROVIDER_PAYLOAD, MAX_SIGNED_VALUE,
+    MAX_TYPED_VALUE, MAX_VALUE, RecordError, RecordTypeId, ReplicaClass, chosen_key, immutable_key,
+    signed_key,
 };
 use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
 use crate::routing::id::ID_BYTES;
@@ -382,6 +383,38 @@ impl RawRecord {
     #[must_use]
     pub fn issued(&self) -> Option<UnixTime> {
         self.is_signed().then(|| self.time_at(ISSUED))
+    }
+
+    /// The time that must not be in the future: when the record was [issued](Self::issued), or the
+    /// version of a key-value pair if that is later. Any peer may write a pair, so no version may
+    /// be out of reach of the next writer.
+    #[must_use]
+    pub fn date(&self) -> Option<UnixTime> {
+        let issued = self.issued()?;
+        match self.kind() {
+            Kind::KeyValue => Some(issued.max(UnixTime::from_micros(self.version()))),
+            _ => Some(issued),
+        }
+    }
+
+    /// Whether the record was signed by a clock that was more than [`MAX_CLOCK_SKEW`] ahead of
+    /// `now`. A node has such a record only if its own clock has gone back.
+    #[must_use]
+    pub fn is_postdated(&self, now: UnixTime) -> bool {
+        self.issued() > Some(now + MAX_CLOCK_SKEW)
+    }
+
+    /// Whether a holder that has sent this record must have another clock than this node, which
+    /// refuses the record with `error`. A record may also just have expired on its way.
+    #[cfg(any(feature = "wire", feature = "serde"))]
+    pub(crate) fn shows_wrong_clock(&self, error: RecordError, now: UnixTime) -> bool {
+        match error {
+            RecordError::FromTheFuture => true,
+            RecordError::Expired => self.expiry + super::CLOCK_TOLERANCE < now,
+            // A typed record has no date, so it seems to last too long.
+            RecordError::BadTtl => matches!(self.kind(), Kind::Application(_)),
+            _ => false,
+        }
     }
 
     /// The owner, provider or writer; `None` for immutable and typed records.

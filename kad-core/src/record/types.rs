@@ -60,8 +60,8 @@ pub trait RecordType: Send + Sync + 'static {
     /// Returns a fresh value for a record that this node has leased. `value` is the newest value of
     /// its subkey, which another node may have written.
     ///
-    /// The node calls it after half of the record's TTL, or on the last day of a longer
-    /// TTL, possibly more than once. The result must have the same subkey, and a greater
+    /// The node calls it after half of the record's TTL, and at least once a day,
+    /// possibly several times. The result must have the same subkey, and a greater
     /// version or a later expiry. With `None`, which is the default, the record expires, and a put
     /// that should lease it fails.
     fn republish(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>> {

@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{Duration, Keypair, UnixTime};
 
-/// A signed record of this node needs no new version while it has this TTL left (paper,
-/// section 2.5).
+/// A leased record with less TTL left than this, and than it was signed for, needs its owner's
+/// attention: it may end before its next republication (paper, section 2.5).
 pub const REPUBLISHED_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// The version that follows `previous`, which is 0 if no version is known: one more, or the `clock`
@@ -34,10 +34,11 @@ pub fn next_version<'a>(
     rules: &Rules,
     now: UnixTime,
 ) -> SignedVersion<'a> {
-    let issued = next_issued(previous, now);
+    let dated = previous.filter(|previous| !previous.is_postdated(now));
+    let issued = next_issued(dated, now);
     let expiry = match value {
         None => issued + rules.max_ttl,
-        Some(_) => previous
+        Some(_) => dated
             .map_or(now, |previous| previous.expiry())
             .max(now + ttl),
     };
@@ -51,7 +52,7 @@ pub fn next_version<'a>(
 }
 
 /// The version of a key-value pair that follows `previous`, and ends after `ttl`. A `value` of
-/// `None` deletes the pair.
+/// `None` deletes the pair. Its holders remember it for the maximum TTL, as any network allows.
 #[must_use]
 pub fn next_key_value<'a>(
     previous: Option<&Record>,
@@ -88,7 +89,7 @@ fn next_issued(previous: Option<&Record>, now: UnixTime) -> UnixTime {
 /// returns a value.
 ///
 /// Returns `None` for immutable values, tombstones and records of other keys, and for a record that
-/// still has its whole TTL or [`REPUBLISHED_TTL`] left.
+/// still has its whole TTL left.
 #[must_use]
 pub fn reissue(
     record: &Record,
@@ -97,9 +98,6 @@ pub fn reissue(
     now: UnixTime,
 ) -> Option<Record> {
     if let Kind::Application(id) = record.kind() {
-        if record.expiry() >= now + REPUBLISHED_TTL {
-            return None;
-        }
         let record_type = rules.types.get(id).ok()?;
         let value = record_type.republish(record.name(), record.as_raw().value(), now)?;
         let republished = Record::typed(id, record.name(), &value, rules, now).ok()?;
@@ -112,7 +110,7 @@ pub fn reissue(
     // A record that is dated ahead, to follow its predecessor, may seem to have no TTL.
     let ttl = Duration::from_secs(record.end().secs_since(record.issued()?));
     let mut ttl = ttl.max(MIN_REPUBLISH_TTL).min(rules.max_ttl);
-    if record.end() >= now + ttl.min(REPUBLISHED_TTL) {
+    if record.end() >= now + ttl && !record.is_postdated(now) {
         return None;
     }
     if record.kind() == Kind::KeyValue {
@@ -148,7 +146,8 @@ pub fn is_republishable(
 }
 
 /// Signs the name, version and value of a signed record, a provider record or a key-value pair
-/// with this key and these rules, to last for `ttl` from `now` on.
+/// with this key and these rules, to last for `ttl` from `now` on. A permanent pair stays
+/// permanent with [`Duration::MAX`].
 ///
 /// # Errors
 /// [`RecordError::UnknownKind`] for the other kinds, and the errors of [`Record::signed`].
@@ -163,6 +162,9 @@ pub fn sign_again(
     let (key, expiry) = match record.kind() {
         Kind::Signed => (super::signed_key(signer.node_id(), record.name()), end),
         Kind::Provider => (record.derive_key(), end),
+        Kind::KeyValue if record.expiry() == UnixTime::NEVER => {
+            (record.derive_key(), UnixTime::NEVER)
+        }
         Kind::KeyValue => {
             // The pair may be from a network with longer TTLs.
             let longest = now + rules.max_ttl;
@@ -180,7 +182,7 @@ pub fn sign_again(
         issued: now,
         expiry,
         end,
-        value: Some(record.value()),
+        value: Some(record.value()).filter(|_| !record.is_tombstone()),
     };
     Record::sign(signer, key, &fields, rules, now)
 }
@@ -217,11 +219,7 @@ mod tests {
         for ttl in [10, 120, 3600, DAY, 2 * DAY] {
             assert_eq!(republished(ttl, ttl / 2 + 1, 1), ttl);
         }
-        assert_eq!(
-            republished(7 * DAY, DAY, 1),
-            6 * DAY,
-            "it lives long enough"
-        );
+        assert_eq!(republished(7 * DAY, DAY, 1), 7 * DAY);
         assert_eq!(republished(7 * DAY, 6 * DAY + 1, 1), 7 * DAY);
     }
 

@@ -27,7 +27,7 @@ use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{Request, Response};
 use crate::query::outcome::ReplicaCensus;
 use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::record::{MAX_RECORD, ReplicaClass};
+use crate::record::{MAX_RECORD, ReplicaClass, Slot};
 use crate::replication::holders;
 use crate::replication::summary::{Difference, Fingerprint, LISTED, Prefix, Segment};
 use crate::rng::Rng;
@@ -42,6 +42,9 @@ const MAX_SAMPLED_REGIONS: usize = 16;
 
 /// A region with more nodes than its lookup finds is halved, up to this number of times.
 const MAX_EXTRA_BITS: u8 = 4;
+
+/// Outdated pairs that one census reports, 1 MiB. The next census finds the rest.
+const MAX_OUTDATED: usize = 16_384;
 
 /// What a census is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +97,8 @@ pub(crate) struct Census<A> {
     listings: Vec<Listing>,
     state: State,
     census: ReplicaCensus,
+    /// Local pairs of which the holders have a newer version.
+    pub(crate) outdated: Vec<Slot>,
 }
 
 #[derive(Debug)]
@@ -132,6 +137,7 @@ impl<A: Address> Census<A> {
             listings: Vec::new(),
             state: State::Idle,
             census: ReplicaCensus::default(),
+            outdated: Vec::new(),
         }
     }
 
@@ -324,6 +330,9 @@ impl<A: Address> Census<A> {
         for tally in listing.tallies(&self.peers, &self.policy) {
             tally.add_to(&mut self.census, 1);
         }
+        let capacity = MAX_OUTDATED - self.outdated.len();
+        self.outdated.extend(listing.outdated.iter().take(capacity));
+
         if listing.has_sent() {
             self.batch = 1;
             let outdated = self.listings.drain(..).map(|listing| listing.segment);

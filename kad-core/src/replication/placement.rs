@@ -92,7 +92,7 @@ pub(super) enum Progress {
     Unassigned,
     /// It is assigned to its nodes.
     Assigned,
-    /// The local store has written it, with its next due time.
+    /// The local store has written it, with its next due time, or has refused it.
     Written,
     /// It needs a lookup of its own: its closest nodes look like a Sybil cluster, or were not
     /// found.

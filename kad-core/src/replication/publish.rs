@@ -22,7 +22,7 @@
 use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
-use super::replicas::Payload;
+use super::replicas::{Payload, needs_lease_first};
 use crate::driver::input::{DueRecord, Leased, UnreadValue};
 use crate::driver::output::Due;
 use crate::limits::source::Source;
@@ -104,8 +104,7 @@ enum Origin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     /// The local store leases the records of the application. They are due again soon, until enough
-    /// nodes have accepted them, even if the query ends early. A blind write takes its leases
-    /// later, while it is sending.
+    /// nodes have accepted them, even if the query ends early.
     Leasing,
     LookingUp,
     /// The local store is asked for a page next.
@@ -133,8 +132,9 @@ pub(crate) struct Republish {
     pub(crate) expiring: Vec<Record>,
     /// Records of which most holders have a newer version, from at most [`MAX_PAGES`] pages.
     pub(crate) outdated: Vec<Slot>,
-    /// Whether the local store failed to write due times, so that published records are still due.
-    pub(crate) has_store_failed: bool,
+    /// Whether records are still due after they were sent: the local store has failed to write
+    /// their due times, or their holders have refused their dates.
+    pub(crate) has_leftovers: bool,
     /// Records that were published and rescheduled.
     pub(crate) records: u64,
     /// The longest delay after a due time.
@@ -142,6 +142,11 @@ pub(crate) struct Republish {
 }
 
 impl Republish {
+    /// The last record that was read.
+    pub(crate) const fn last_slot(&self) -> Option<Slot> {
+        self.next_page.after
+    }
+
     /// Whether a signed record has less than its original TTL left, because its owner did not
     /// republish it. One with a longer TTL than others need not be signed each time.
     fn is_expiring(&self, record: &Record) -> bool {
@@ -188,7 +193,7 @@ impl<A: Address> Publish<A> {
             unplaced: Vec::new(),
             expiring: Vec::new(),
             outdated: Vec::new(),
-            has_store_failed: false,
+            has_leftovers: false,
             records: 0,
             lag: Duration::ZERO,
         };
@@ -248,7 +253,6 @@ impl<A: Address> Publish<A> {
             .all(|placed| match placed.progress {
                 Progress::Unassigned => false,
                 Progress::NeedsLookup => true,
-                Progress::Assigned if self.lacks_lease(placed) => false,
                 Progress::Assigned | Progress::Written => {
                     let tally = placed
                         .replicas
@@ -305,25 +309,14 @@ impl<A: Address> Publish<A> {
             && placed.replicas.local_verdict.is_none()
     }
 
-    /// [`Query::owes_lease`](crate::query::Query::owes_lease).
-    pub(crate) fn owes_lease(&self) -> bool {
-        let mut records = self.placement.records.iter();
-        self.state == State::Sending && records.any(|placed| self.lacks_lease(placed))
-    }
-
     fn may_write_locally(&self, placed: &PlacedRecord<A>) -> bool {
         !self.placement.is_blind || placed.replicas.has_reached_peer()
     }
 
     /// Writes the next records of the application to the local store as leases.
     fn take_leases(&mut self) -> Option<QueryAction<A>> {
-        if !self.storing.is_empty() {
-            return None;
-        }
-
         let records = self.placement.records.iter().enumerate();
-        let ready = records
-            .filter(|(_, placed)| self.lacks_lease(placed) && self.may_write_locally(placed));
+        let ready = records.filter(|(_, placed)| self.lacks_lease(placed));
         let indexes: Vec<usize> = ready.map(|(index, _)| index).take(MAX_RECORDS).collect();
         if indexes.is_empty() {
             return None;
@@ -340,7 +333,7 @@ impl<A: Address> Publish<A> {
                     && placed.replicas.local_verdict.is_none()
                     && self.may_write_locally(placed)
             }
-            Origin::Due(_) => true,
+            Origin::Due(_) => !placed.replicas.is_refused_for_date(),
         }
     }
 
@@ -414,6 +407,9 @@ impl<A: Address> Publish<A> {
                     .filter(|placed| placed.replicas.is_outdated(&self.placement.policy));
                 due.outdated
                     .extend(outdated.map(|placed| placed.payload.slot()));
+                due.has_leftovers |= records
+                    .iter()
+                    .any(|placed| placed.replicas.is_refused_for_date());
 
                 self.placement.clear();
                 self.state = if due.pages < MAX_PAGES {
@@ -555,7 +551,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 }
                 State::Reading => return QueryAction::Wait,
                 State::Sending => {
-                    if let Some(action) = self.take_leases().or_else(|| self.write_settled()) {
+                    if let Some(action) = self.write_settled() {
                         return action;
                     }
                     // All needed values are read before any is sent, so that they share STOREs.
@@ -621,19 +617,19 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         }
         let storing = core::mem::take(&mut self.storing);
         if let Origin::Due(due) = &mut self.origin {
-            if !reply.has_stored() {
-                due.has_store_failed = true;
-                self.state = State::Done;
-                return;
+            if reply.has_stored() {
+                due.records += storing.len() as u64;
+            } else {
+                due.has_leftovers = true;
             }
-            due.records += storing.len() as u64;
         }
         for (index, verdict) in storing.into_iter().zip(reply.verdicts()) {
             let Some(placed) = self.placement.records.get(index) else {
                 continue;
             };
-            // A new lease still needs the write of its next due time.
-            let is_new_lease = self.lacks_lease(placed);
+            let is_withheld = self.lacks_lease(placed)
+                && !verdict.is_acknowledgement()
+                && placed.payload.record().is_some_and(needs_lease_first);
 
             let placed = &mut self.placement.records[index];
             placed.replicas.on_local_verdict(Some(verdict));
@@ -641,7 +637,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 && verdict.needs_other_holder()
             {
                 self.placement.assign_to_next(index);
-            } else if placed.is_settled() && !is_new_lease {
+            } else if is_withheld || placed.is_settled() {
                 placed.progress = Progress::Written;
             }
         }
@@ -678,7 +674,11 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         };
         let placements = records.iter().map(placement).collect();
         let has_outcome = |placed: &PlacedRecord<A>| {
-            placed.replicas.has_outcome() || placed.progress == Progress::NeedsLookup
+            placed.replicas.has_outcome()
+                || placed.progress == Progress::NeedsLookup
+                || republish
+                    && placed.progress == Progress::Written
+                    && !placed.replicas.is_stored_locally()
         };
         // A blind write without any verdict has skipped the local store. Its puts decide what follows.
         let has_skipped_store =

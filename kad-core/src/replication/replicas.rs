@@ -285,11 +285,23 @@ impl<A: Address> Replicas<A> {
 
     /// Whether a peer has sent a verdict, and has not objected to this node's clock.
     ///
-    /// A blind write changes the local store only then. Otherwise the failed put of a node that is
-    /// cut off, or whose clock is ahead, would stay there and replace acknowledged values later.
+    /// A blind write without a lease changes the local store only then. Otherwise the failed put
+    /// of a node that is cut off would stay there, and replace an acknowledged value later.
     pub(crate) fn has_reached_peer(&self) -> bool {
         let wrong_clock = Verdict::Refused(RecordError::FromTheFuture);
         self.verdicts().any(|(_, verdict)| verdict != wrong_clock)
+    }
+
+    /// Whether no peer has taken the record, and a peer has objected to its dates. The local store
+    /// must then keep the dates and the due time of the lease, which are from a better clock.
+    pub(crate) fn is_refused_for_date(&self) -> bool {
+        let is_objection = |verdict| {
+            matches!(
+                verdict,
+                Verdict::Refused(RecordError::FromTheFuture | RecordError::BadTtl)
+            )
+        };
+        self.holders().next().is_none() && self.verdicts().any(|(_, verdict)| is_objection(verdict))
     }
 
     fn has_local_replica(&self) -> bool {
@@ -549,6 +561,12 @@ impl<A: Address> Replicas<A> {
         replica.is_overdue = false;
         replica.is_in_flight && replica.verdict.is_none()
     }
+}
+
+/// Whether a record that is to become a lease must not be sent before. A pair ends the lease of
+/// its previous writer, so its key would have no writer if this node crashed or had no space.
+pub(crate) fn needs_lease_first(record: &Record) -> bool {
+    record.kind() == Kind::KeyValue && !record.is_tombstone()
 }
 
 /// Whether a node that refuses a record for this reason may accept it in ten minutes.

@@ -53,6 +53,8 @@ pub(super) struct Context<'a> {
     pub(super) frame: &'a Bytes,
     /// Bytes of the records read so far, at most [`MAX_RECORD_BYTES`].
     record_bytes: usize,
+    /// Whether a record was refused because the clocks of the two nodes differ.
+    pub(super) has_wrong_clock: bool,
 }
 
 impl<'a> Context<'a> {
@@ -62,6 +64,7 @@ impl<'a> Context<'a> {
             now,
             frame,
             record_bytes: 0,
+            has_wrong_clock: false,
         }
     }
 
@@ -72,7 +75,11 @@ impl<'a> Context<'a> {
         body: &mut BodyReader<'_>,
     ) -> Result<Result<Record, RecordError>, DecodeError> {
         let raw = self.read_raw_record(body)?;
-        Ok(raw.and_then(|raw| Record::verify(raw, &self.codec.rules, self.now)))
+        Ok(raw.and_then(|raw| {
+            Record::verify(raw.clone(), &self.codec.rules, self.now).inspect_err(|&error| {
+                self.has_wrong_clock |= raw.shows_wrong_clock(error, self.now);
+            })
+        }))
     }
 
     /// Reads a record, and checks only its layout.

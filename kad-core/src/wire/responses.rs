@@ -12,7 +12,7 @@ use crate::protocol::message::{
 use crate::record::RawRecord;
 use crate::replication::summary::is_same_record;
 use crate::routing::id::ID_BYTES;
-use crate::{Kind, Record, RecordError, Subkey, UnixTime, Verdict};
+use crate::{Kind, NetworkKind, Record, RecordError, Subkey, UnixTime, Verdict};
 
 const FOUND_RECORD: u8 = 0;
 const FOUND_DIGEST: u8 = 1;
@@ -65,7 +65,7 @@ fn read_verdict(body: &mut BodyReader<'_>) -> Result<Verdict, DecodeError> {
 }
 
 /// Reasons of refused records by number. Unknown ones are encoded and decoded as the first.
-const RECORD_ERRORS: [RecordError; 12] = [
+const RECORD_ERRORS: [RecordError; 13] = [
     RecordError::Malformed,
     RecordError::UnknownVersion,
     RecordError::UnknownKind,
@@ -78,6 +78,7 @@ const RECORD_ERRORS: [RecordError; 12] = [
     RecordError::Denied,
     RecordError::Postponed,
     RecordError::Invalid(""),
+    RecordError::NotACluster,
 ];
 
 /// The number of [`RecordError::Invalid`], whatever its reason.
@@ -236,6 +237,7 @@ pub(super) fn read<A: EncodeAddress>(
                 unix,
                 observed,
                 version,
+                network_kind: NetworkKind::Open, // A flag of the header.
             })
         }
         (kind::NODES, Request::FindNode { .. }) => {
@@ -359,7 +361,12 @@ fn read_values<A: EncodeAddress>(
     Ok(Response::Values {
         found,
         next,
-        coverage: Coverage::Full, // A flag of the header.
+        // The header has the coverage that the peer has sent.
+        coverage: if cx.has_wrong_clock {
+            Coverage::WrongClock
+        } else {
+            Coverage::Full
+        },
         closer,
     })
 }

@@ -394,6 +394,7 @@ impl Choices<'_> {
             unix: UnixTime::from_secs([5, 1_000_000, u64::MAX][self.below(3)]),
             observed: 3,
             version: None,
+            network_kind: kad_core::NetworkKind::Open,
         }
     }
 

@@ -121,6 +121,7 @@ impl World {
                 unix: UnixTime::from_secs(BEGINNING),
                 observed: to.address.clone(),
                 version: None,
+                network_kind: kad_core::NetworkKind::Open,
             },
         };
         let rtt = Some(ROUND_TRIP);

@@ -318,6 +318,7 @@ impl SingleNode {
             unix,
             observed,
             version: None,
+            network_kind: kad_core::NetworkKind::Open,
         };
         self.feed(Input::Response {
             id,

@@ -202,6 +202,7 @@ fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
             unix,
             observed,
             version: None,
+            network_kind: kad_core::NetworkKind::Open,
         },
     ];
     let mut requester = Requester::new();

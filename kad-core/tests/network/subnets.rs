@@ -70,6 +70,7 @@ impl Node {
                 unix,
                 observed,
                 version: None,
+                network_kind: kad_core::NetworkKind::Open,
             },
         );
     }

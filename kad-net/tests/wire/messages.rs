@@ -11,8 +11,8 @@ use kad_core::replication::summary::{
     Difference, Fingerprint, MAX_COMPARED, MAX_MARKS, Prefix, Segment,
 };
 use kad_core::{
-    Announcement, Contact, Duration, Key, KeyValueVersion, Keypair, Kind, NodeId, Record,
-    RecordError, RecordType as _, SignedVersion, Subkey, UnixTime, Verdict,
+    Announcement, Contact, Duration, Key, KeyValueVersion, Keypair, Kind, NetworkKind, NodeId,
+    Record, RecordError, RecordType as _, SignedVersion, Subkey, UnixTime, Verdict,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -277,6 +277,7 @@ fn record_error() -> impl Strategy<Value = RecordError> {
         Just(RecordError::FromTheFuture),
         Just(RecordError::Denied),
         Just(RecordError::Postponed),
+        Just(RecordError::NotACluster),
         Just(RecordError::Invalid("")),
     ]
 }
@@ -373,17 +374,27 @@ fn page_key(asked: &FindValue, found: &Found) -> Option<(bool, Subkey)> {
 /// A request, and an answer that may be given to it.
 pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Sockets>)> {
     let version = option::of(any::<u8>().prop_map(|minor| format!("0.{minor}.0")));
-    let pong = (any::<u64>(), address(family), version).prop_map(|(unix, observed, version)| {
-        let unix = UnixTime::from_secs(unix);
-        (
-            Request::Ping,
-            Response::Pong {
-                unix,
-                observed,
-                version,
-            },
-        )
-    });
+    let networks = proptest::sample::select(
+        &[
+            NetworkKind::Cluster,
+            NetworkKind::Private,
+            NetworkKind::Open,
+        ][..],
+    );
+    let pong = (any::<u64>(), address(family), version, networks).prop_map(
+        |(unix, observed, version, network_kind)| {
+            let unix = UnixTime::from_secs(unix);
+            (
+                Request::Ping,
+                Response::Pong {
+                    unix,
+                    observed,
+                    version,
+                    network_kind,
+                },
+            )
+        },
+    );
     let peer_record = option::of(record(Kind::Signed));
     let nodes = (key(), peer_record, contacts(family)).prop_map(|(target, peer_record, closer)| {
         let peer_record =

@@ -134,6 +134,7 @@ fn verdict(verdict: &Verdict) -> (u8, u64) {
         Verdict::Refused(RecordError::FromTheFuture) => (5, 8),
         Verdict::Refused(RecordError::Denied) => (5, 9),
         Verdict::Refused(RecordError::Postponed) => (5, 10),
+        Verdict::Refused(RecordError::NotACluster) => (5, 12),
         Verdict::Refused(RecordError::Invalid(_)) => (5, 11),
         Verdict::NotNear => (7, 0),
         Verdict::RateLimited => (8, 0),
@@ -229,7 +230,7 @@ proptest! {
     fn answers_have_the_same_bytes((_, response) in exchange(Family::V4)) {
         let frame = codec().encode_response(NOW, &response).unwrap();
         match &response {
-            Response::Pong { unix, observed, version } => {
+            Response::Pong { unix, observed, version, .. } => {
                 let extensions = version.iter().map(|version| (3, version.as_bytes().to_vec())).collect();
                 let observed = observed.0.iter().map(v4).collect();
                 oracle!(&frame, (u64, Vec<V4>, Extensions), (unix.as_secs(), observed, extensions));

@@ -2,7 +2,7 @@
 //! file.
 
 use bytes::Bytes;
-use kad_core::protocol::{Call, FindValue, Found, Request, Response, StoreEntry, Want};
+use kad_core::protocol::{Call, Coverage, FindValue, Found, Request, Response, StoreEntry, Want};
 use kad_core::replication::summary::{Difference, Fingerprint, Prefix};
 use kad_core::{Contact, Key, Kind, Record, Verdict};
 use kad_net::wire::Scope;
@@ -68,10 +68,17 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
         frame.len()
     );
     let again = codec().encode_response(NOW, &response).unwrap();
-    assert_eq!(
-        codec().decode_response(NOW, again, asked).as_ref(),
-        Ok(&response)
-    );
+
+    // A wrong clock is the finding of a reader, and has no flag.
+    let mut expected = response.clone();
+    if let Response::Values {
+        coverage: coverage @ Coverage::WrongClock,
+        ..
+    } = &mut expected
+    {
+        *coverage = Coverage::Partial;
+    }
+    assert_eq!(codec().decode_response(NOW, again, asked), Ok(expected));
     Some(response)
 }
 

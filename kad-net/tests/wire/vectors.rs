@@ -328,6 +328,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         unix: UnixTime::from_secs(unix),
         observed: contact(1, &[socket]).address,
         version: version.map(Into::into),
+        network_kind: kad_core::NetworkKind::Open,
     };
     let values = |found, next, closer| Response::Values {
         coverage: Coverage::Full,

@@ -73,6 +73,8 @@ pub struct Builder {
     /// The key of the standalone node that this node is, or joins.
     local_authority: Option<Keypair>,
     network_kind: Option<NetworkKind>,
+    /// Whether `network_kind` is a setting, and neither recorded nor derived from addresses.
+    is_kind_declared: bool,
     /// At the start of the node, it is removed unless the node is standalone.
     standalone_key: Option<Keypair>,
     parameters: Parameters,
@@ -124,6 +126,7 @@ impl Default for Builder {
             closed_network: None,
             local_authority: None,
             network_kind: None,
+            is_kind_declared: false,
             standalone_key: None,
             parameters: Parameters::default(),
             replication_factor: None,
@@ -190,17 +193,19 @@ impl Builder {
         self
     }
 
-    /// Whether the peers are trusted with the whole store or get quotas, and whether an absent node
-    /// counts against a write. A data directory records the kind at the first start, and only this setting
-    /// changes it.
+    /// Whether the peers are trusted with the whole store or get quotas, whether an absent node
+    /// counts against a write, and whether pairs are [permanent](crate::Retention). A data directory
+    /// records the kind at the first start, and only this setting changes it.
     ///
     /// Default: [`NetworkKind::Cluster`] in a closed network. [`NetworkKind::Private`] if the
     /// network has a name, a bootstrap node or a listening address, and all its addresses are
     /// private. A wildcard address counts as the addresses of the machine. Otherwise, and with
-    /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`].
+    /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`]. A node that never stores for
+    /// others then takes the kind of the first bootstrap node that answers.
     #[must_use]
     pub fn network_kind(mut self, kind: NetworkKind) -> Self {
         self.network_kind = Some(kind);
+        self.is_kind_declared = true;
         self
     }
 

@@ -148,7 +148,8 @@ pub enum NodeError {
     RateLimited,
     /// A write has failed for this reason after the record was sent. Some nodes may have stored the
     /// new version, which may still spread to the other holders and reach readers. This node
-    /// republishes the record only if it has republished an earlier version.
+    /// keeps the lease of a key-value pair, as that pair ends the lease of its predecessor. It
+    /// republishes another record only if it has republished an earlier version.
     #[error("the write is not confirmed, but its value may still spread")]
     Unconfirmed(#[source] Box<Self>),
     /// This node could not republish a record that is to be leased.

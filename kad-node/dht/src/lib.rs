@@ -58,6 +58,7 @@ pub use self::storage::validator::{
 
 // Types of the other crates in signatures of this one.
 pub use bytes::Bytes;
+pub use kad_core::operation::Retention;
 pub use kad_core::protocol::MAX_CALL_BYTES;
 pub use kad_core::record::{Content, signed_key};
 pub use kad_core::{
@@ -127,6 +128,14 @@ pub mod operations {
         GetMany, ImmutableValues, Providers, PutMany, Records, SignedRecords, kind,
     };
     pub use crate::node::{BatchReport, KeyOutcome};
+}
+
+/// Listing, export and import of all key-value pairs: the types of [`Node::pairs`].
+pub mod pairs {
+    pub use crate::node::pairs::{
+        Dropped, FailedLine, ImportError, Imported, LineError, ListedPair, MAX_FAILED_LINES,
+        PairStream, Pairs, PairsError, Scope,
+    };
 }
 
 /// Contacts, bans, and the admission of peers: the types of [`Node::peers`].

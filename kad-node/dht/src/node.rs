@@ -15,6 +15,7 @@ mod local;
 mod locate;
 mod many;
 pub(super) mod operations;
+pub(super) mod pairs;
 mod peers;
 mod query;
 mod records;
@@ -132,7 +133,7 @@ pub(super) struct Inner {
     pub(super) external_address: Option<SocketAddr>,
     /// The addresses at which contacts have last seen this node.
     pub(super) observed: ObservedAddresses,
-    pub(super) network_kind: NetworkKind,
+    pub(super) network_kind: Receiver<NetworkKind>,
     pub(super) is_standalone: bool,
     /// Whether the transport keeps a path to each node of a closed network.
     pub(super) is_linked: bool,
@@ -263,7 +264,7 @@ impl Node {
     }
 
     pub(crate) fn network_kind(&self) -> NetworkKind {
-        self.inner.network_kind
+        *self.inner.network_kind.borrow()
     }
 
     pub(crate) fn scope(&self) -> Scope {

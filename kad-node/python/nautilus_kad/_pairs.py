@@ -35,8 +35,8 @@ class Pairs:
         """Stores up to 64 KiB under a key. Any node may write any key, and the last write wins.
 
         Args:
-            ttl: Lets the value expire, in seconds or as a text such as "24h". By default the node republishes it until
-                a node overwrites or deletes it.
+            ttl: Lets the value expire, in seconds or as a text such as "24h". By default it stays until a node
+                overwrites or deletes it: a cluster keeps it for good, and elsewhere the node republishes it.
             republish: Republishes it despite `ttl`, which then is the time for which it outlasts the node.
             quorum: The nodes that must acknowledge; by default a majority of the replica set.
             wait_for_all: Waits for the whole replica set. By default the write finishes in the background.

@@ -87,8 +87,12 @@ class Written:
     replicas: int
     replication_factor: int
     warning: str | None
+    permanent: bool
+    """Whether the holders keep the pair or its deletion for good, as in a cluster. `expires` is then None."""
     republished: bool
-    expires: datetime
+    outlasts_writer_s: int | None
+    """The least time in seconds for which a republished record outlasts its node."""
+    expires: datetime | None
 
 
 @dataclass(frozen=True)
@@ -181,7 +185,8 @@ def parse_time(text: str) -> datetime:
 
 def read_record(headers: dict[str, str], version: int, value: bytes) -> Record:
     """Builds a record from the response to a read."""
-    writer, expires = headers.get("kad-writer"), parse_time(headers["kad-expires"])
+    writer = headers.get("kad-writer")
+    expires = parse_time(headers["kad-expires"]) if "kad-expires" in headers else None
     return Record(
         headers["kad-key"],
         version,

@@ -13,6 +13,7 @@ use super::types::{Code, MissingReplicas, Problem, Replicas};
 use crate::files::directory::DirectoryError;
 use crate::files::pins::PinError;
 use crate::files::{GetFileError, PutFileError};
+use crate::pairs::PairsError;
 use crate::{JoinError, NodeError, ReplicaCount};
 
 pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";
@@ -23,6 +24,9 @@ const LOCAL_SPACE_REMEDY: &str = "raise --max-storage, make space on the disk, o
 /// The hint for an empty input that would replace a version with content.
 pub const EMPTY_REMEDY: &str = "check the source, such as a disk that is not mounted; to store it \
     anyway, add --allow-empty (in the HTTP API: allow_empty=true)";
+
+pub(super) const TOMBSTONES_REMEDY: &str =
+    "'kad-node admin drop-tombstones --older-than AGE' frees the space of deleted pairs";
 
 const TTL_REMEDY: &str = "give a shorter TTL with --ttl: at most 7 days by default";
 
@@ -144,6 +148,9 @@ impl From<NodeError> for Problem {
             NodeError::Query(QueryError::NotAdmitted) => problem(Code::NoAnswer).with_hint(
                 "ask the operators of the peers about their bans and their rule for peers",
             ),
+            NodeError::Query(QueryError::WrongClock) => {
+                problem(Code::Unavailable).with_hint(remedy(Reason::Clock))
+            }
             NodeError::Query(_) | NodeError::Peer(_) => problem(Code::NoAnswer)
                 .with_hint("check this machine's connection, and that other nodes are running"),
             NodeError::Record(RecordError::BadKeyLength) => problem(Code::InvalidRequest),
@@ -166,6 +173,11 @@ impl From<NodeError> for Problem {
                     Some(_) => Code::QuorumNotMet,
                 };
                 let mut hint = reason.map_or("add nodes", remedy).to_owned();
+                if shortfall.cause.is_some_and(|cause| {
+                    cause.reason == Reason::Full && cause.kind == kad_core::Kind::KeyValue
+                }) {
+                    hint = format!("{hint}; in a cluster, {TOMBSTONES_REMEDY}");
+                }
                 // The read of a file takes no quorum, as any replica is enough.
                 let reads_file = shortfall.is_read
                     && shortfall
@@ -204,6 +216,21 @@ impl From<NodeError> for Problem {
             NodeError::Panicked(_) => problem(Code::Internal),
             NodeError::Store(_) => problem(Code::StoreFailed).with_hint(STORE_REMEDY),
             _ => problem(Code::Internal),
+        }
+    }
+}
+
+impl From<PairsError> for Problem {
+    fn from(error: PairsError) -> Self {
+        match error {
+            // Like a watch, a list takes no quorum.
+            PairsError::Node(error) => Self::of_watch(error),
+            PairsError::Unanswered { .. } => {
+                Self::new(Code::QuorumNotMet, error).with_hint(remedy(Reason::Unreachable))
+            }
+            PairsError::NotACluster => Self::new(Code::Conflict, error)
+                .with_hint("outside a cluster, a tombstone expires after the maximum TTL"),
+            _ => Self::new(Code::Internal, error),
         }
     }
 }
@@ -463,6 +490,7 @@ const fn remedy(reason: Reason) -> &'static str {
             "ask the operators of the peers about their bans and their rule for peers"
         }
         Reason::Clock => "check this machine's clock",
+        Reason::NotACluster => "start all storing nodes with the same --network-kind",
         Reason::TtlTooLong => "give a shorter --ttl",
         Reason::Denied | Reason::Invalid => {
             "check the validators, record types and deny lists of the nodes"

@@ -20,16 +20,19 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Bans,
     ChangedService,
     Collected,
+    DroppedTombstones,
     Forgotten,
     Forwarded,
     Forwarding,
     GetOutcome,
     Health,
+    Imported,
     Leases,
     Leaving,
     Left,
     Ttl,
     Link,
+    ListedKey,
     Listing,
     Lookup,
     Member,
@@ -140,6 +143,14 @@ fn operations() -> Vec<Operation> {
             .query::<WriteQuery>().batch::<PutOutcome>(pair(), MAX_BATCH_PAIRS),
         op("post /v1/batch/kv/get", "getPairs", "Read the values of many keys; the read-only token allows it")
             .query::<ReadQuery>().batch::<GetOutcome>(schema::<TextOrBase64>(), MAX_BATCH_KEYS),
+        op("get /v1/keys", "listKeys", "List the keys of the cluster, or else of this node, as JSON Lines of ListedKey")
+            .query::<PrefixQuery>().content(200, "application/x-ndjson", binary()),
+        op("get /v1/pairs", "exportPairs", "Export the pairs of the cluster, or else of this node, as JSON Lines")
+            .query::<PrefixQuery>().content(200, "application/x-ndjson", binary()),
+        op("post /v1/pairs", "importPairs", "Store the pairs of an export as new versions; the result lists failed lines")
+            .body().json::<Imported>(200),
+        op("delete /v1/tombstones", "dropTombstones", "Free the space of deleted pairs on all nodes of a cluster")
+            .query::<TombstonesQuery>().json::<DroppedTombstones>(200),
         op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem), recovered").resumable(),
         op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not republished")
             .query::<QuorumQuery>().body().json::<Written>(200),

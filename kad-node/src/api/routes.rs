@@ -11,6 +11,7 @@ mod lookups;
 mod members;
 mod node;
 mod options;
+mod pairs;
 mod pins;
 mod providers;
 mod records;
@@ -30,7 +31,7 @@ use kad_core::{Keypair, NodeId};
 
 use super::types::{Problem, Timestamp, Written};
 use super::{Api, OPENAPI, extract, metrics};
-use crate::Stored;
+use crate::{Retention, Stored};
 
 /// Stored content must never run with the origin of the API.
 const ATTACHMENT: [(HeaderName, &str); 4] = [
@@ -75,6 +76,9 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/dashboard", post(browsers::open_dashboard))
         .route("/v1/garbage", delete(pins::collect_garbage))
         .route("/v1/kv/{*key}", get(key_value::get).put(key_value::put).delete(key_value::delete))
+        .route("/v1/keys", get(pairs::list))
+        .route("/v1/pairs", get(pairs::export).post(pairs::import))
+        .route("/v1/tombstones", delete(pairs::drop_tombstones))
         .route("/v1/batch/kv/put", post(batches::put))
         .route("/v1/batch/kv/get", post(batches::get))
         .route("/v1/watch/kv/{*key}", get(key_value::watch))
@@ -141,7 +145,14 @@ impl Api {
         Ok(())
     }
 
-    fn written(&self, stored: &Stored, writer: NodeId, is_leased: bool) -> Written {
+    fn written(&self, stored: &Stored, writer: NodeId) -> Written {
+        // The leases of a temporary node end with its command.
+        let keeps_lease = !stored.is_superseded && !self.shared.options.is_temporary;
+        let outlasts_writer = match stored.retention {
+            Retention::Lease { outlasts_writer } if keeps_lease => Some(outlasts_writer),
+            _ => None,
+        };
+
         Written {
             key: stored.key.to_string(),
             writer: writer.to_string(),
@@ -150,8 +161,10 @@ impl Api {
             previous: stored.previous,
             superseded: stored.is_superseded,
             replicas: stored.replicas.into(),
-            republished: is_leased && !stored.is_superseded,
-            expires: Timestamp(stored.expires),
+            permanent: stored.retention == Retention::Permanent,
+            republished: outlasts_writer.is_some(),
+            outlasts_writer_s: outlasts_writer.map(|time| time.as_secs()),
+            expires: Timestamp::unless_never(stored.expires),
         }
     }
 }

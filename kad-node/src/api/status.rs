@@ -115,6 +115,13 @@ impl Api {
                  instance with NTP"
             ));
         }
+        if let Some(other) = stats.core.other_network_kind {
+            let own = self.node.diagnostics().network_kind();
+            warnings.push(format!(
+                "this node's kind of network is '{own}', but peers have '{other}'; start all \
+                 storing nodes with the same --network-kind"
+            ));
+        }
         if self.node.diagnostics().has_duplicate_key() {
             warnings.push(
                 "another node has used this node's key; stop the copy, then restart the original"
@@ -151,8 +158,12 @@ fn space_warning(storage: &StorageStats) -> Option<String> {
     } else {
         return None;
     };
+    let mut warning = warning.to_owned();
+    if storage.tombstone_bytes > storage.counted_bytes / 10 {
+        warning = format!("{warning}; {}", super::error::TOMBSTONES_REMEDY);
+    }
     if storage.expired_bytes < MAX_RECORD as u64 {
-        return Some(warning.to_owned());
+        return Some(warning);
     }
     let waiting = ByteSize(storage.expired_bytes).display().si();
     Some(format!(
@@ -226,6 +237,7 @@ impl From<StorageStats> for Storage {
             storage_limit_bytes: storage.max_bytes,
             storage_free_bytes: storage.free_bytes,
             storage_leased_bytes: storage.leased_bytes,
+            storage_tombstone_bytes: storage.tombstone_bytes,
             storage_waiting_bytes: storage.expired_bytes,
             storage_disk_bytes: storage.disk_bytes,
         }

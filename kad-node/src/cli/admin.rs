@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::signals::interruptible;
-use crate::cli::{command, daemon};
+use crate::cli::{command, daemon, pairs};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -21,6 +21,20 @@ pub(crate) enum Command {
     Key(key::Command),
     /// Print the token for the HTTP API on TCP
     Token(token::Args),
+    /// Print the pairs of the cluster, or elsewhere of the running node, as JSON Lines
+    #[command(after_help = "Example:\n  kad-node admin export > pairs.jsonl")]
+    Export(pairs::PrefixArgs),
+    /// Store the pairs of an export as new versions, with their remaining TTLs
+    #[command(after_help = "Example:\n  kad-node admin import pairs.jsonl")]
+    Import(pairs::ImportArgs),
+    /// Free the space of deleted pairs on all nodes of a cluster
+    #[command(after_help = "\
+Example:
+  kad-node admin drop-tombstones --older-than 90d
+
+Without its tombstone, a deleted value returns if any store still has it: a forgotten machine that starts again, a \
+restored disk, or a client that republishes it. Choose an age above the longest such absence.")]
+    DropTombstones(pairs::TombstonesArgs),
     /// List the records that a running node republishes, or stop republishing a record
     #[command(subcommand)]
     Lease(lease::Command),
@@ -47,6 +61,9 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
     match command {
         Command::Key(command) => key::execute(command),
         Command::Token(args) => token::execute(&args),
+        Command::Export(args) => interruptible(pairs::export(args)).await,
+        Command::Import(args) => interruptible(pairs::import(args)).await,
+        Command::DropTombstones(args) => interruptible(pairs::drop_tombstones(args)).await,
         Command::Lease(command) => interruptible(lease::execute(command)).await,
         Command::Leave(args) => interruptible(leave::leave(args)).await,
         Command::Forget(args) => interruptible(leave::forget(args)).await,

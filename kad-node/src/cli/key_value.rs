@@ -16,9 +16,9 @@ use crate::cli::location::{Location, Target};
 use crate::cli::output::{CommandResult, warn};
 use crate::cli::parse::parse_duration;
 use crate::cli::session::Session;
-use crate::cli::signed;
 use crate::cli::untrusted::Untrusted;
 use crate::cli::versions::{self, WatchArgs};
+use crate::cli::{pairs, signed};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -28,7 +28,8 @@ Examples:
   kad-node put city Paris
   kad-node put session/42 - --ttl 1h < session.json
 
-Without --ttl, the running node republishes the value until a node overwrites or deletes it.
+Without --ttl, the value stays until a node overwrites or deletes it: a cluster keeps it for good, and \
+elsewhere the running node republishes it.
 
 Any node may write or delete any key, and the last write wins. For a value that only its owner can change, use \
 'kad-node record put'. For a file, use 'kad-node file put'.")]
@@ -57,6 +58,11 @@ Any node may write or delete any key, and the last write wins. For a value that 
         #[command(flatten)]
         pair: KeyArgs,
     },
+    /// List the keys of the cluster, or elsewhere the keys on the running node
+    #[command(
+        after_help = "Examples:\n  kad-node ls\n  kad-node ls session/ | sort\n\nFor the entries of a stored directory, use 'kad-node file ls'."
+    )]
+    Ls(pairs::PrefixArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -70,8 +76,8 @@ pub(crate) struct KeyArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct PutArgs {
-    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: republished, or 24h with a
-    /// temporary node]
+    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: never, but 24h with a
+    /// temporary node outside a cluster]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
     /// Republish it despite --ttl, which then is the longest time for which it outlasts the node:
@@ -111,6 +117,7 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
                 .await
         }
         Command::Rm { quorum, pair } => remove(&pair, &quorum).await,
+        Command::Ls(args) => pairs::list(args).await,
     }
 }
 

@@ -9,7 +9,7 @@ use crate::cli::arguments::{JoinArgs, WriteQuorumArgs};
 use crate::cli::client::{Client, Request};
 use crate::cli::daemon;
 use crate::cli::failure::Failure;
-use crate::cli::format::{self, Columns, time_left, until};
+use crate::cli::format::{self, Columns, until};
 use crate::cli::output::{CommandResult, Output, warn};
 use crate::cli::parse::parse_duration;
 use crate::cli::session::Session;
@@ -87,21 +87,28 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
 /// Adds the replicas and the TTL of a write. `end` is the event that ends its republication.
 pub(crate) fn describe_replicas(text: &mut Columns, written: &Written, end: &str) {
     text.field("replicas", format::replicas(&written.replicas));
-    if written.republished {
-        text.field(
+    match (written.expires, written.outlasts_writer_s) {
+        (None, _) => text.field(
+            "expires",
+            format!("never; the cluster keeps it until {end}"),
+        ),
+        (Some(_), Some(seconds)) => text.field(
             "republished",
             format!(
-                "until {end}; it outlasts the node by at most {}",
-                time_left(written.expires)
+                "until {end}; it outlasts the node by at least {}",
+                format::duration(seconds)
             ),
-        );
-    } else {
-        if written.expires.0 <= UnixTime::system() {
-            warn("the TTL has ended while the write waited for its replicas; give a longer --ttl");
+        ),
+        (Some(expires), None) => {
+            if expires.0 <= UnixTime::system() {
+                warn(
+                    "the TTL has ended while the write waited for its replicas; give a longer --ttl",
+                );
+            }
+            text.field(
+                "expires",
+                format!("{}; it is not republished", until(expires)),
+            );
         }
-        text.field(
-            "expires",
-            format!("{}; it is not republished", until(written.expires)),
-        );
     }
 }

@@ -215,6 +215,12 @@ fn describe_storage(storage: &Storage) -> String {
     if leased.0 > 0 {
         text += &format!(", {leased} leased");
     }
+    if storage.storage_tombstone_bytes > 0 {
+        text += &format!(
+            ", {} of tombstones",
+            DecimalBytes(storage.storage_tombstone_bytes)
+        );
+    }
     if waiting.0 > 0 {
         text += &format!(", {waiting} waiting for deletion");
     }

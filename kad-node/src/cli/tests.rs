@@ -125,7 +125,7 @@ fn an_obviously_wrong_command_gets_a_hint_that_names_the_right_command() {
         ("kv get city", "'kad-node get KEY'"),
         ("pin add KEY", "'kad-node file pin'"),
         ("file rm KEY", "'kad-node file pin rm'"),
-        ("ls", "'kad-node member ls'"),
+        ("add", "'kad-node member add'"),
         ("token", "'kad-node admin token'"),
         ("help crawl", "'kad-node admin crawl'"),
         ("connect web", "'kad-node service connect'"),

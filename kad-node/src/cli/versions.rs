@@ -35,7 +35,8 @@ pub(crate) async fn print(response: Response) -> CommandResult {
     let version = read_header(&response, ETAG, |tag| tag.trim_matches('"').parse().ok())?;
     let expires = read_header(&response, EXPIRES_HEADER, |time| {
         time.to_owned().try_into().ok()
-    })?;
+    })
+    .ok();
     let writer = read_header(&response, WRITER_HEADER, text).ok();
     let confirmed = read_header(&response, CONFIRMED_HEADER, |flag| flag.parse().ok())?;
     let value = read_body(response).await?;
@@ -58,7 +59,7 @@ pub(crate) async fn print(response: Response) -> CommandResult {
         confirmed,
         writer,
         value: Value::new(&value),
-        expires: Some(expires),
+        expires,
     };
     Ok(Output::new(record, lines.join("\n")))
 }
@@ -88,7 +89,8 @@ impl WatchArgs {
                 Output::new(&record, summary(&record)).print().await?;
             }
             // With this id, such a node also reports that the version has expired meanwhile.
-            watch.resume_after(record.expires.map(|_| record.version));
+            let has_value = record.expires.is_some() || record.writer.is_some();
+            watch.resume_after(has_value.then_some(record.version));
             last = Some(record);
         }
         Ok(Output::default())
@@ -113,9 +115,9 @@ fn summary(record: &Record) -> String {
         return format!("version {version} expired");
     }
     // The version of a name among members has no expiry, and its value is a key.
-    let Some(expires) = record.expires else {
+    if record.expires.is_none() && record.writer.is_none() {
         return format!("version {version} {}", Untrusted(&value));
-    };
+    }
     let text = String::from_utf8_lossy(&value);
     let shown: String = text
         .chars()
@@ -131,6 +133,6 @@ fn summary(record: &Record) -> String {
         Untrusted(shown.as_bytes()),
         counted(value.len() as u64, "byte"),
         writer.unwrap_or_default(),
-        until(expires)
+        record.expires.map_or_else(|| "never".to_owned(), until)
     )
 }

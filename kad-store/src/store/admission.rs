@@ -113,7 +113,7 @@ impl Store {
     ) -> Result<(), Full> {
         let quotas = self.totals.quotas();
         let source = self.share_of(source);
-        let (capacity, disk) = if kind != Kind::Immutable && bytes == MIN_COUNTED_BYTES {
+        let (capacity, disk) = if kind != Kind::Immutable && bytes <= MIN_COUNTED_BYTES {
             (self.limits.max_bytes, self.disk.small_signed)
         } else {
             (

@@ -43,6 +43,7 @@ impl Sign {
         self.apply(&mut sum.counted_bytes, amount.counted_bytes);
         self.apply(&mut sum.leased_bytes, amount.leased_bytes);
         self.apply(&mut sum.unlisted_bytes, amount.unlisted_bytes);
+        self.apply(&mut sum.tombstone_bytes, amount.tombstone_bytes);
     }
 }
 
@@ -110,6 +111,8 @@ impl Totals {
                 0
             },
             unlisted_bytes: u64::from(entry.is_unlisted) * entry.counted_bytes(),
+            tombstone_bytes: u64::from(entry.is_tombstone && entry.never_expires())
+                * entry.counted_bytes(),
         };
         match sign {
             Sign::Plus => self.quotas.add(entry.source, amount.counted_bytes),

@@ -89,6 +89,7 @@ pub(super) fn usage(samples: &Samples, open: Open<'_>) {
             .sum(),
         counted_bytes: 2048 * records.len() as u64,
         leased_bytes: 0,
+        tombstone_bytes: 0,
     };
     let mut check = |step: &dyn Fn(&mut Tested), right: Usage| {
         step(&mut store);

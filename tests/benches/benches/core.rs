@@ -67,6 +67,7 @@ fn full(rng: &mut Rng) -> Kademlia<u32> {
                     unix: UnixTime::from_secs(0),
                     observed: 0,
                     version: None,
+                    network_kind: kad_core::NetworkKind::Open,
                 };
                 machine.handle(
                     now(n.into()),

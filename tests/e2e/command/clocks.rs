@@ -30,6 +30,7 @@ fn answer_from_the_future(node: &Arc<QuicTransport>) {
                         unix: now() + AHEAD,
                         observed: inbound.from.address.clone(),
                         version: None,
+                        network_kind: kad_core::NetworkKind::Open,
                     };
                     codec().encode_response(now(), &pong).unwrap()
                 }

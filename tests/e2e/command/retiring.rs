@@ -168,7 +168,9 @@ fn a_node_that_leaves_says_that_its_pins_and_leases_are_no_longer_republished() 
     machines.all[0]
         .run(&["file", "pin", "add", "--json", &key])
         .json();
-    machines.all[0].run(&["put", "city", "Paris"]).text();
+    machines.all[0]
+        .run(&["put", "city", "Paris", "--ttl=1h", "--republish"])
+        .text();
     machines.wait_until_healthy();
     let left = machines.all[0]
         .run(&["admin", "leave", "--json"])

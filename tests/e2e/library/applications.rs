@@ -32,7 +32,7 @@ fn key_value_shells_on_different_nodes_share_their_pairs() {
         assert_eq!(shell(0, "GET city").await, "not found");
         assert_eq!(
             shell(1, "PUT city New York").await,
-            "stored with 3 replicas"
+            "stored with 2 of 3 replicas (1 pending)"
         );
         assert_eq!(
             shell(2, "GET city").await,

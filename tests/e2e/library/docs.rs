@@ -40,6 +40,7 @@ fn every_default_matches_its_documented_value() {
         "duplicate_type",
         "environment",
         "closed_network",
+        "is_kind_declared",
         "applications",
     ] {
         settings.remove(&format!("Builder.{internal}"));

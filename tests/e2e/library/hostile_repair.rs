@@ -64,6 +64,7 @@ impl Attacker {
                     unix: now,
                     observed: inbound.from.address,
                     version: None,
+                    network_kind: kad_core::NetworkKind::Open,
                 },
                 Request::FindNode { .. } => Response::Nodes {
                     closer: Vec::new(),

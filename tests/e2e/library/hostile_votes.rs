@@ -140,6 +140,7 @@ async fn hostile_ids(
                         unix: now,
                         observed: inbound.from.address,
                         version: None,
+                        network_kind: kad_core::NetworkKind::Open,
                     },
                     Request::FindNode { .. } => Response::Nodes {
                         closer,

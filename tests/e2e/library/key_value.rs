@@ -261,7 +261,7 @@ fn a_watch_reports_values_deletions_and_expiries_with_growing_versions() {
 }
 
 #[test]
-fn a_failed_first_write_leaves_nothing_to_republish_and_a_failed_update_ends_no_republication() {
+fn a_pair_that_may_have_spread_is_republished_and_a_failed_update_ends_no_republication() {
     testing::run(8, async |network| {
         let nodes = start(&network, 3, short_lived()).await;
         let client = network
@@ -315,7 +315,7 @@ fn a_failed_first_write_leaves_nothing_to_republish_and_a_failed_update_ends_no_
             "the writer sends a deletion again"
         );
         network.sleep(2 * LONGEST).await;
-        assert_eq!(get(&nodes[1], "new").await, None);
+        assert_eq!(get(&nodes[1], "new").await.unwrap(), "unconfirmed");
         assert_eq!(get(&nodes[1], "updated").await.unwrap(), "unconfirmed");
         assert_eq!(get(&nodes[1], "unsent").await.unwrap(), "old");
     });

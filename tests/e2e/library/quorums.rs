@@ -56,6 +56,15 @@ async fn assert_writes_fail(node: &Node, cause: &str) {
         assert_fails(put(node, Write::new(kind, "failed")).await, cause);
     }
 
+    // Holders fetch a postponed pair later, so it needs its writer.
+    if cause.contains("postponed") {
+        let [lease] = leases(node).await.try_into().unwrap();
+        assert_eq!(lease.kind, Kind::KeyValue);
+        node.local_store()
+            .stop_republishing(lease.key)
+            .await
+            .unwrap();
+    }
     assert_batches_fail(node, 2, cause).await;
 
     for deletion in [

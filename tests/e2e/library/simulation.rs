@@ -332,14 +332,8 @@ fn a_clock_offset_applies_to_one_node_and_survives_a_restart() {
                 .unwrap()
                 .is_some()
         );
-        assert!(
-            nodes[1]
-                .signed()
-                .get_by_key(stored.key)
-                .await
-                .unwrap()
-                .is_none()
-        );
+        let error = nodes[1].signed().get_by_key(stored.key).await.unwrap_err();
+        assert!(error.to_string().contains("clock"), "{error}");
         let restarted = network.restart(&nodes[1]).await.unwrap();
         assert_eq!(restarted.now(), network.now() + 2 * HOUR);
         assert_eq!(nodes[0].now(), network.now());

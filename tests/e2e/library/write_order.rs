@@ -132,8 +132,8 @@ fn a_bulk_write_replaces_the_values_of_a_writer_whose_clock_is_ahead() {
 
 #[test]
 fn a_put_that_fails_in_a_partition_leaves_its_key_with_a_writer() {
-    // Only the put that has reached a peer spreads.
-    for (separated, expected) in [(1, "acknowledged"), (2, "failed")] {
+    // A writer cannot know whether a put without any answer has arrived.
+    for separated in [1, 2] {
         testing::run(5, async |network| {
             let nodes = start(&network, 5, Node::builder()).await;
             nodes[4]
@@ -151,7 +151,7 @@ fn a_put_that_fails_in_a_partition_leaves_its_key_with_a_writer() {
                 network.suspend(12 * HOUR);
             }
             network.sleep(MINUTE).await;
-            assert_value(&nodes[3], expected, "after nine days").await;
+            assert_value(&nodes[3], "failed", "after nine days").await;
         });
     }
 }
@@ -228,7 +228,7 @@ fn a_put_that_all_peers_refuse_for_its_clock_leaves_nothing() {
 }
 
 #[test]
-fn a_bulk_write_stays_in_the_local_store_only_if_it_has_reached_a_peer() {
+fn a_bulk_write_stays_in_the_local_store_only_if_it_is_a_lease_or_has_reached_a_peer() {
     for ttl in [None, Some(HOUR)] {
         testing::run(7, async |network| {
             let nodes = start(&network, 3, Node::builder()).await;
@@ -240,14 +240,15 @@ fn a_bulk_write_stays_in_the_local_store_only_if_it_has_reached_a_peer() {
 
             network.set_clock_offset(writer, 3600);
             assert_eq!(write().await.unwrap().failed, 600);
+            assert_eq!(leases(writer).await, []);
             network.set_clock_offset(writer, 0);
 
             network.disconnect(writer);
             assert_eq!(write().await.unwrap().failed, 600);
-            assert_eq!(leases(writer).await, []);
+            assert_eq!(leases(writer).await.len(), ttl.map_or(600, |_| 0));
             network.reconnect(writer);
             network.sleep(5 * MINUTE).await;
-            assert_eq!(replicas(&nodes, chosen_key(b"0")).await, 0);
+            assert_eq!(replicas(&nodes, chosen_key(b"0")).await > 0, ttl.is_none());
 
             network.crash(&nodes[2]).await;
             assert_eq!(write().await.unwrap().failed, 0);

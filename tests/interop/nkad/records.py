@@ -26,6 +26,7 @@ MAX_SALT = 64
 MAX_KEY = 1024
 MAX_OVERHEAD = 188
 MAX_CLOCK_AHEAD = 600
+NEVER = 2**64 - 1
 
 # An immutable value with at most this many seconds left is listed as expiring.
 EXPIRING_TTL = 4200
@@ -80,7 +81,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/14/" + self.digest[:8].hex()
+        return "nkad/15/" + self.digest[:8].hex()
 
 
 class Identity:
@@ -132,6 +133,7 @@ class Refusal(IntEnum):
     DENIED = 9
     POSTPONED = 10
     INVALID = 11
+    NOT_A_CLUSTER = 12
 
 
 class Refused(Exception):
@@ -495,9 +497,17 @@ def _verify_signed(record: SignedRecord | Provider | Pair, network: Network, now
     if max(record.issued, record.version // 10**6 if is_pair else 0) > now + MAX_CLOCK_AHEAD:
         raise Refused(Refusal.FROM_THE_FUTURE)
     longest = record.issued + network.max_ttl
-    earliest = longest if record.tombstone or is_pair else record.issued
-    latest = now + MAX_CLOCK_AHEAD + network.max_ttl if is_pair else longest
-    if not earliest <= record.expiry <= latest or is_pair and record.end > longest:
+    if is_pair:
+        is_valid = (
+            record.end <= record.expiry
+            and (record.end <= longest or record.end == NEVER)
+            and (record.expiry <= now + MAX_CLOCK_AHEAD + network.max_ttl or record.expiry == NEVER)
+        )
+    elif record.tombstone:
+        is_valid = record.expiry == longest
+    else:
+        is_valid = record.issued <= record.expiry <= longest
+    if not is_valid:
         raise Refused(Refusal.BAD_TTL)
     if not signature_holds(record.signer, record.signature_hash(network), record.signature):
         raise Refused(Refusal.BAD_SIGNATURE)

@@ -19,6 +19,7 @@ VERSION = 1
 CLIENT_MODE = 0x01
 PARTIAL = 0x02
 COVERAGE = 0x0E
+NETWORK_KIND = 0x06
 PASSED_ON = 0x02
 MUST_UNDERSTAND = 0xF0
 
@@ -408,12 +409,25 @@ class Ping:
         return Ping()
 
 
+class NetworkKind(IntEnum):
+    """The kind of network for which the sender of a PONG is set up."""
+
+    OPEN = 0x00
+    PRIVATE = 0x02
+    CLUSTER = 0x04
+
+    @classmethod
+    def _missing_(cls, value: object) -> NetworkKind:
+        return cls.OPEN
+
+
 @dataclass(frozen=True)
 class Pong:
     KIND: ClassVar[int] = 0x81
     unix: int
     observed: Address
     version: str | None = None
+    network_kind: NetworkKind = NetworkKind.OPEN
 
     def write(self, to: Writer) -> None:
         to.number(self.unix)
@@ -941,6 +955,7 @@ def encode(message: Request | Answer, client_mode: bool = False, external_addres
     to = Writer()
     flags = CLIENT_MODE * client_mode | PARTIAL * getattr(message, "is_partial", False)
     flags |= PASSED_ON * getattr(message, "is_passed_on", False) | getattr(message, "coverage", 0)
+    flags |= getattr(message, "network_kind", 0)
     to.fixed(bytes([VERSION, message.KIND, flags]))
     message.write(to)
     extensions = getattr(message, "extensions", {})
@@ -978,6 +993,8 @@ def _decode(frame: bytes, kinds: dict[int, type]) -> tuple[Request | Answer, int
     extensions = read_extensions(source)
     if hasattr(message, "with_extensions"):
         message = message.with_extensions(extensions)
+    if isinstance(message, Pong):
+        message = replace(message, network_kind=NetworkKind(flags & NETWORK_KIND))
     if isinstance(message, Values):
         message = replace(message, coverage=Coverage(flags & COVERAGE))
     if isinstance(message, Changes):

@@ -96,6 +96,7 @@ impl Adversary for Lying {
                 unix: view.unix,
                 observed: from.address,
                 version: None,
+                network_kind: kad_core::NetworkKind::Open,
             },
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: lie(*target),

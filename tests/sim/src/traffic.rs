@@ -385,6 +385,7 @@ mod tests {
                 unix,
                 observed: socket(observed),
                 version: None,
+                network_kind: kad_core::NetworkKind::Open,
             },
             Response::Nodes {
                 closer,
@@ -498,6 +499,7 @@ mod tests {
                 unix: NOW,
                 observed: SimAddress::new(5, Site::Private),
                 version: None,
+                network_kind: kad_core::NetworkKind::Open,
             },
             Response::Nodes {
                 closer: Vec::new(),

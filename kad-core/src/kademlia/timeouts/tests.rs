@@ -145,6 +145,7 @@ impl Harness {
                                 unix: self.now.unix,
                                 observed: 0,
                                 version: None,
+                                network_kind: crate::NetworkKind::Open,
                             },
                         ),
                         Request::Store { .. } => (

@@ -5,8 +5,8 @@ use core::fmt;
 
 use crate::protocol::call::{CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
 use crate::protocol::message::{
-    Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES, MAX_RECORDS,
-    Request, Response, StoreEntry, parse_software_version,
+    Coverage, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES,
+    MAX_RECORDS, Request, Response, StoreEntry, parse_software_version,
 };
 use crate::record::RawRecord;
 use crate::replication::summary::{Difference, MAX_COMPARED, MAX_LISTED, MAX_MARKS};
@@ -125,6 +125,7 @@ impl<A> Response<A, RawRecord> {
                 unix,
                 observed,
                 version,
+                network_kind,
             } => {
                 let version =
                     version.filter(|version| parse_software_version(version.as_bytes()).is_some());
@@ -132,6 +133,7 @@ impl<A> Response<A, RawRecord> {
                     unix,
                     observed,
                     version,
+                    network_kind,
                 }
             }
             Self::Nodes {
@@ -149,7 +151,7 @@ impl<A> Response<A, RawRecord> {
             Self::Values {
                 found,
                 next,
-                coverage,
+                mut coverage,
                 closer,
             } => {
                 check("records", found.len(), MAX_RECORDS)?;
@@ -158,7 +160,17 @@ impl<A> Response<A, RawRecord> {
                     Found::Digest { .. } => None,
                 }))?;
                 let found = found.into_iter().filter_map(|found| match found {
-                    Found::Record(raw) => verify(raw).map(Found::Record),
+                    Found::Record(raw) => {
+                        let record =
+                            Record::verify(with_valid_expiry(&raw, rules, now), rules, now);
+                        if record
+                            .as_ref()
+                            .is_err_and(|&error| raw.shows_wrong_clock(error, now))
+                        {
+                            coverage = Coverage::WrongClock;
+                        }
+                        record.ok().map(Found::Record)
+                    }
                     Found::Digest { version, digest } => Some(Found::Digest { version, digest }),
                 });
                 Response::Values {

@@ -210,6 +210,9 @@ impl<A: Address> FindValueTask<A> {
         let is_reliable = match coverage {
             Coverage::StoresNothing => return Vote::No(Reason::StoresNothing),
             Coverage::UnknownKind => return Vote::No(Reason::UnknownKind),
+            // Like an invalid record, a record with a wrong date does not void the rest of a list.
+            Coverage::WrongClock if is_list && has_records => true,
+            Coverage::WrongClock => return Vote::No(Reason::Clock),
             Coverage::Postponed if !is_list => return Vote::No(Reason::Undecided),
             // The result of a list says that it is not complete.
             Coverage::Partial | Coverage::Postponed => is_list,

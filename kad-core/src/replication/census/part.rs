@@ -1,6 +1,7 @@
 //! The census of single records: which nodes should hold each one, which do, and the STOREs for the
 //! others.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::{CensusGoal, CensusPolicy};
@@ -8,7 +9,7 @@ use crate::protocol::message::{Request, StoreEntry};
 use crate::query::outcome::ReplicaCensus;
 use crate::query::task::QueryAction;
 use crate::quorum::majority;
-use crate::record::ReplicaClass;
+use crate::record::{ReplicaClass, Slot};
 use crate::replication::holders;
 use crate::replication::summary::{Difference, Position, Segment, covers, is_same_record};
 use crate::{Address, Contact, Key, Kind, NetworkKind, Record, StoreOp, Verdict};
@@ -182,8 +183,10 @@ pub(super) struct Listing {
     reading: Option<(usize, Vec<u128>)>,
     /// The records that were read, and their peer.
     ready: Option<(usize, Vec<Record>)>,
-    /// The STOREs in flight, one for each peer at most, with the marks of their records.
-    sending: Vec<(usize, Vec<u128>)>,
+    /// The STOREs in flight, one for each peer at most, with the marks and the slots of their records.
+    sending: Vec<(usize, Vec<(u128, Slot)>)>,
+    /// The key-value pairs of which a peer has a newer version.
+    pub(super) outdated: BTreeSet<Slot>,
     has_sent: bool,
 }
 
@@ -207,6 +210,7 @@ impl Listing {
             reading: None,
             ready: None,
             sending: Vec::new(),
+            outdated: BTreeSet::new(),
             has_sent: false,
         }
     }
@@ -303,8 +307,13 @@ impl Listing {
             return Some(QueryAction::Wait);
         }
         if let Some((peer, records)) = self.ready.take() {
-            self.sending
-                .push((peer, records.iter().map(|record| record.mark()).collect()));
+            self.sending.push((
+                peer,
+                records
+                    .iter()
+                    .map(|record| (record.mark(), record.slot()))
+                    .collect(),
+            ));
             peers[peer].is_awaited = true;
             self.has_sent = true;
             let entries = records.into_iter().map(StoreEntry::from).collect();
@@ -377,8 +386,12 @@ impl Listing {
         verdicts: &[Verdict],
     ) -> u64 {
         let sent = self.sending.extract_if(.., |(to, _)| *to == index);
-        let marks: Vec<u128> = sent.flat_map(|(_, marks)| marks).collect();
-        for (&mark, verdict) in marks.iter().zip(verdicts) {
+        let sent = Vec::from_iter(sent.flat_map(|(_, records)| records));
+        for (&(mark, slot), verdict) in sent.iter().zip(verdicts) {
+            if slot.kind == Kind::KeyValue && matches!(verdict, Verdict::Stale { .. }) {
+                self.outdated.insert(slot);
+            }
+
             let same = |record: &&mut ListedRecord| is_same_record(record.mark, mark);
             for record in self.records.iter_mut().filter(same) {
                 if verdict.needs_other_holder() {

@@ -1,14 +1,15 @@
 //! Takes the store of a node into a network of members.
 //!
 //! Chunks, typed records and pins are valid in any network. Signatures cover the network, so the node's pinned
-//! records are signed again, and all other signed records are removed. The shared set of another
+//! records and its permanent pairs are signed again, and all other signed records are removed.
+//! The shared set of another
 //! network is removed too, and the member becomes the owner of all pins. The new identity is recorded
 //! last: a start after a crash continues the work.
 
 use std::time::Duration;
 
-use kad_core::record::{RawRecord, ReplicaClass, Slot, sign_again};
-use kad_core::{Kind, NodeId, Record, Rules};
+use kad_core::record::{ReplicaClass, Slot, sign_again};
+use kad_core::{Kind, NodeId, Record, Rules, UnixTime};
 use kad_dht::SpawnError;
 use kad_dht::unstable::Environment;
 use kad_store::{Backend, Identity, Put, Scan, Store, StoreError, Table};
@@ -152,11 +153,23 @@ impl Adoption<'_> {
         store.remove(slot)?;
         // Members need neither peer records nor signed records for names.
         let is_obsolete = is_name || slot.kind == Kind::Signed && raw.salt().is_empty();
-        let Some(ttl) = ttl.filter(|_| is_own && !is_obsolete && !raw.is_tombstone()) else {
-            return Ok(());
+        let now = self.environment.now();
+        let lease_ttl = ttl.filter(|_| is_own && !is_obsolete && !raw.is_tombstone());
+        let ttl = match lease_ttl {
+            Some(ttl) => ttl.min(self.rules.max_ttl),
+            // No writer would restore a permanent pair, and each node that moves signs its replica.
+            None if raw.end() == UnixTime::NEVER => Duration::MAX,
+            None if raw.expiry() == UnixTime::NEVER => {
+                Duration::from_secs(raw.end().secs_since(now)).min(self.rules.max_ttl)
+            }
+            None => return Ok(()),
         };
-        if let Some(record) = self.sign_again(&raw, ttl) {
-            let verdict = store.put(Put::leased(&record, self.environment.now()))?;
+        if let Ok(record) = sign_again(&raw, self.file.keypair(), ttl, self.rules, now) {
+            let put = match lease_ttl {
+                Some(_) => Put::leased(&record, now),
+                None => Put::new(&record),
+            };
+            let verdict = store.put(put)?;
             if verdict.is_acknowledgement() {
                 return Ok(());
             }
@@ -165,18 +178,6 @@ impl Adoption<'_> {
             "a signed record exceeds the limits of the new network or of the store, and was \
              dropped");
         Ok(())
-    }
-
-    fn sign_again(&self, old: &RawRecord, ttl: Duration) -> Option<Record> {
-        let ttl = ttl.min(self.rules.max_ttl);
-        sign_again(
-            old,
-            self.file.keypair(),
-            ttl,
-            self.rules,
-            self.environment.now(),
-        )
-        .ok()
     }
 }
 

@@ -68,6 +68,7 @@ impl Builder {
         self.keypair = Some(network.keypair.clone());
         self.parameters = network.parameters;
         self.network_kind = Some(NetworkKind::Cluster);
+        self.is_kind_declared = true;
         self.replication_factor
             .get_or_insert_with(|| network.replication_factor.min(network.parameters.k.into()));
         self.stores &= network.stores;

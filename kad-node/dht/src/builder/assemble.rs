@@ -27,6 +27,7 @@ use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::handlers::Handlers;
 use crate::engine::holdings::{self, HoldingsServer};
 use crate::engine::join_state::{JoinState, RecentContacts, TableState};
+use crate::engine::pairs::{self, PairsServer};
 use crate::engine::postponed::repair_postponed;
 use crate::engine::rpc::Rpc;
 use crate::engine::watchers::{ChangeFeed, Watchers};
@@ -117,6 +118,7 @@ impl Builder {
         let (table_state_sender, table_state) = watch::channel(TableState::Empty);
         let (join_sender, join) = watch::channel(JoinState::Joining);
         let (mode_sender, mode) = watch::channel(initial_mode);
+        let (network_kind_sender, network_kind) = watch::channel(config.network_kind);
         let repair_bytes = Arc::new(AtomicU64::new(0));
         let load = move |saved: &_| {
             (
@@ -167,6 +169,19 @@ impl Builder {
         handlers.insert(holdings::protocol(), move |call| {
             holdings.clone().answer(call.payload)
         });
+        if config.stores
+            && config.network_kind.is_trusted()
+            && rules.types.contains(kad_core::Kind::KeyValue)
+        {
+            let pairs = PairsServer {
+                reader: reader.clone(),
+                storage: storage.clone(),
+                environment: environment.clone(),
+            };
+            handlers.insert(pairs::protocol(), move |call| {
+                pairs.clone().answer(call.payload)
+            });
+        }
         let handlers = Arc::new(Handlers::new(&handlers, gate.clone()));
         // Holders can be dialled, so only the handlers of the application need a path through NATs.
         if let Some(quic) = quic.as_ref().filter(|_| !self.handlers.is_empty()) {
@@ -198,6 +213,7 @@ impl Builder {
             commands,
             events: events.clone(),
             table_state: table_state_sender,
+            network_kind: network_kind_sender,
             recent_contacts: recent_contacts.clone(),
             signers: signers.clone(),
             join: join.clone(),
@@ -279,7 +295,7 @@ impl Builder {
             addresses,
             external_address: self.external_address,
             observed: Default::default(),
-            network_kind: config.network_kind,
+            network_kind,
             is_standalone: self.standalone_key.is_some(),
             is_linked: links_peers,
             applications,
@@ -323,6 +339,8 @@ impl Builder {
         config.stores = self.stores;
         config.chunk_replicas = self.replication_factor.unwrap_or(config.chunk_replicas);
         config.network_kind = self.network_kind.unwrap_or_default();
+        config.adopts_network_kind =
+            !self.is_kind_declared && (self.mode == crate::ModePolicy::Client || !self.stores);
         if config.network_kind.is_trusted() {
             // The machines of a cluster often share a subnet.
             config.table.subnets = SubnetLimits::NONE;

@@ -85,6 +85,7 @@ impl Connectivity<'_> {
         #[cfg(not(feature = "mainline"))]
         let bootstrap_failed = None;
         let joiner = Joiner {
+            adopts_network_kind: self.config.adopts_network_kind,
             environment: self.builder.environment.clone(),
             transport: self.transport.clone(),
             engine: self.engine.downgrade(),

@@ -58,6 +58,9 @@ const MDNS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after a change of network, as addresses and routes appear one by one.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
+/// Bootstrap nodes that are pinged for their clocks and their kind of network.
+const MAX_PINGED: usize = 3;
+
 /// The task that joins the network.
 pub(crate) struct Joiner {
     pub(crate) transport: Arc<NodeTransport>,
@@ -71,6 +74,8 @@ pub(crate) struct Joiner {
     pub(crate) bootstrap_ids: Option<Mutex<BTreeMap<usize, NodeId>>>,
     /// Ends the pause between attempts when an operation has failed for lack of peers.
     pub(crate) needs_peers: Arc<Notify>,
+    /// [`Config::adopts_network_kind`](kad_core::Config::adopts_network_kind).
+    pub(crate) adopts_network_kind: bool,
     pub(crate) uses_mdns: bool,
     pub(crate) reachability: Option<watch::Receiver<Reachability>>,
     pub(crate) recent_contacts: RecentContacts,
@@ -285,6 +290,12 @@ impl Joiner {
             let others = &self.peers[tried..];
             contacts.extend(self.dial(others, others.len(), true, &mut errors).await.0);
         }
+        let first_pong = self.ping(&contacts);
+        if self.adopts_network_kind {
+            // Operations begin after the join, and their quorums depend on the kind.
+            first_pong.await;
+        }
+
         let retry_duration = if contacts.is_empty() {
             Duration::ZERO
         } else {
@@ -307,6 +318,21 @@ impl Joiner {
                 // A query has no other error.
                 _ => JoinError::Stopped,
             })
+    }
+
+    /// Pings bootstrap nodes in the background, so that the first put need not ask for clocks. The
+    /// future ends with the first PONG, or when all PINGs have failed.
+    fn ping(&self, contacts: &[Contact<NodeAddress>]) -> impl Future<Output = bool> + use<> {
+        let ping = |contact| {
+            let engine = self.engine.clone();
+            tokio::spawn(async move {
+                let pong: Result<outcome::Pong<_>, _> = engine.ask(Command::Ping { contact }).await;
+                pong.is_ok()
+            })
+        };
+        let pings =
+            FuturesUnordered::from_iter(contacts.iter().take(MAX_PINGED).cloned().map(ping));
+        pings.any(|has_answered| std::future::ready(has_answered.unwrap_or(false)))
     }
 
     /// Runs the bootstrap query, and repeats it for `retry_duration` while its requests time out.

@@ -105,6 +105,8 @@ struct PendingReply {
 
 /// The parts of a driver that the builder provides.
 pub(crate) struct DriverParts {
+    /// The kind of network, which a client takes from its bootstrap nodes.
+    pub(crate) network_kind: watch::Sender<kad_core::NetworkKind>,
     pub(crate) machine: Kademlia<NodeAddress>,
     pub(crate) clock: Clock,
     pub(crate) tasks: Tasks,

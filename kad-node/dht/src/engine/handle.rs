@@ -251,6 +251,7 @@ fn outcome_of<T: Outcome<NodeAddress, Error: Into<NodeError>>>(
 }
 
 /// A [`DriverHandle`] for tasks of the node, which must not keep the node alive.
+#[derive(Clone)]
 pub(crate) struct WeakDriverHandle {
     commands: mpsc::WeakSender<DriverCommand>,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::operation::Retention;
 pub use kad_core::outcome::Pong;
 use kad_core::outcome::{self, QueryStats};
 use kad_core::quorum::ReplicaCount;
@@ -104,8 +105,10 @@ pub struct Stored {
     pub previous: Option<u64>,
     /// Whether a concurrent write has replaced this key-value pair already.
     pub is_superseded: bool,
-    /// When it expires.
+    /// When it expires, unless it is republished; [`UnixTime::NEVER`] for a permanent pair.
     pub expires: UnixTime,
+    /// What keeps it in the network: its holders for good, a lease of this node, or only its TTL.
+    pub retention: Retention,
     /// Requests and time until the put succeeded.
     pub stats: QueryStats,
     /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before
@@ -129,6 +132,7 @@ impl Stored {
             previous: written.previous,
             is_superseded: written.is_superseded,
             expires: written.expires,
+            retention: written.retention,
             stats,
             query,
         }
@@ -167,7 +171,8 @@ pub struct Pair {
     pub writer: NodeId,
     /// The public key of that node.
     pub public_key: PublicKey,
-    /// When the value ends, unless its writer republishes it.
+    /// When the value ends, unless its writer republishes it; [`UnixTime::NEVER`] if the pair is
+    /// [permanent](Retention::Permanent).
     pub expires: UnixTime,
     /// Whether a read quorum has answered. If not, a newer version may exist.
     pub is_confirmed: bool,

@@ -30,6 +30,9 @@ pub struct StorageStats {
     pub max_bytes: u64,
     /// The part of `counted_bytes` that this node has leased.
     pub leased_bytes: u64,
+    /// The counted bytes of the tombstones that a cluster keeps until they are
+    /// [dropped](crate::pairs::Pairs::drop_tombstones).
+    pub tombstone_bytes: u64,
     /// Bytes of new data that still fit, given the limit, its reserve and the disk.
     pub free_bytes: u64,
     /// Bytes that the store takes on this machine's disk; 0 for a store in memory.

@@ -293,7 +293,8 @@ fn to_entry(record: &Record) -> Entry {
         value,
         content: record.content(),
         author: record.author(),
-        is_deletion: record.is_tombstone(),
+        is_deletion: record.is_tombstone()
+            || record.kind() == Kind::KeyValue && Some(record.end()) <= record.issued(),
         expires: record.end(),
     }
 }

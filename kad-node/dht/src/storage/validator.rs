@@ -125,7 +125,9 @@ pub struct Entry {
     pub content: Content,
     /// The signing key of a signed record, an announcement or a key-value pair.
     pub author: Option<PublicKey>,
-    /// Whether the record is a deletion or a withdrawal, whose value is empty.
+    /// Whether the record is a deletion, a withdrawal, or a key-value pair with a TTL of zero.
+    /// Any pair ends the value of its key at `expires`, so a validator that forbids deletions has
+    /// to check that time too.
     pub is_deletion: bool,
     /// The time from which readers no longer get the value, unless it is republished.
     pub expires: UnixTime,

@@ -434,17 +434,14 @@ impl Writer {
 
     /// Removes the records that still have these marks and no lease, and returns their number.
     pub(super) fn remove_unleased(&mut self, records: &[(Slot, u128)]) -> Result<u64, StoreError> {
-        let mut slots = Vec::new();
+        let mut removed = 0;
         for (slot, mark) in records {
-            let entry = self.reader.entry(slot)?;
-            if entry.is_some_and(|entry| {
-                entry.mark == *mark && entry.lease_ttl.is_none() && !entry.is_retained
-            }) {
-                slots.push(*slot);
+            if self.store.remove_unleased(slot, *mark)? {
+                self.on_lost(slot, false)?;
+                removed += 1;
             }
         }
-        self.remove(&slots)?;
-        Ok(slots.len() as u64)
+        Ok(removed)
     }
 
     /// Ends a lease unless an application needs the record. Returns whether the lease has ended.
@@ -600,6 +597,7 @@ impl Writer {
             stats.expired_bytes =
                 counted_bytes.saturating_sub(usage.counted_bytes) + usage.unlisted_bytes;
             stats.leased_bytes = usage.leased_bytes;
+            stats.tombstone_bytes = usage.tombstone_bytes;
             stats.max_bytes = max_bytes;
             stats.free_bytes = free_bytes;
             stats.full_store = refusals.full_store;

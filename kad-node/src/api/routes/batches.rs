@@ -39,7 +39,7 @@ pub(super) async fn put(
     check_unconditional(&headers)?;
     let mut turn = api.shared.queues.batches.turn(connection).await;
     let pairs: Vec<(Decoded, Decoded)> = read_items(body, &mut turn, MAX_BATCH_PAIRS).await?;
-    let options = api.write_options(&query, api.node.rules().max_ttl).await?;
+    let options = api.pair_options(&query).await?;
 
     let mut outcomes = Vec::with_capacity(pairs.len());
     let put = api
@@ -50,7 +50,7 @@ pub(super) async fn put(
         let outcome = match one.outcome {
             Ok(stored) => PutOutcome::Written(Written {
                 previous: None,
-                ..written_pair(&api, key.as_ref(), &stored, options.republish)
+                ..written_pair(&api, key.as_ref(), &stored)
             }),
             Err(error) => PutOutcome::Problem(error.into()),
         };

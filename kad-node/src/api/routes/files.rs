@@ -87,7 +87,7 @@ pub(super) async fn put(
 
     let mut options = PutFileOptions::default()
         .secret(secret)
-        .ttl(put.ttl)
+        .ttl(put.ttl.unwrap_or(DEFAULT_TTL))
         .pin(put.republish)
         .quorum(put.quorum)
         .wait_for_all(true)
@@ -194,7 +194,7 @@ async fn read_head(body: &mut BodyDataStream, connection: &Connection) -> Result
 }
 
 /// The whole body. An error contains a [`Problem`].
-fn pieces(
+pub(super) fn pieces(
     head: Bytes,
     rest: Option<BodyDataStream>,
     turn: &mut Turn,

@@ -83,9 +83,9 @@ pub(super) async fn put(
     check_unconditional(&headers)?;
     let rules = api.node.rules();
     let value = small_body(body, MAX_SIGNED_VALUE.min(rules.max_value)).await?;
-    let put = api.write_options(&query, rules.max_ttl).await?;
+    let put = api.pair_options(&query).await?;
     let stored = put.apply(api.node.put(&key, value)).await?;
-    Ok(respond(&api, &key, &stored, put.republish))
+    Ok(respond(&api, &key, &stored))
 }
 
 pub(super) async fn delete(
@@ -96,7 +96,7 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     check_unconditional(&headers)?;
     let stored = api.write_with_quorum(api.node.delete(&key), query).await?;
-    Ok(respond(&api, &key, &stored, false))
+    Ok(respond(&api, &key, &stored))
 }
 
 /// A client must not take a write for a compare-and-swap.
@@ -109,15 +109,15 @@ pub(super) fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-fn respond(api: &Api, key: &[u8], stored: &Stored, is_leased: bool) -> Response {
-    let written = written_pair(api, key, stored, is_leased);
+fn respond(api: &Api, key: &[u8], stored: &Stored) -> Response {
+    let written = written_pair(api, key, stored);
     ([(ETAG, etag(stored.version))], Json(written)).into_response()
 }
 
-pub(super) fn written_pair(api: &Api, key: &[u8], stored: &Stored, is_leased: bool) -> Written {
+pub(super) fn written_pair(api: &Api, key: &[u8], stored: &Stored) -> Written {
     Written {
         name: Some(String::from_utf8_lossy(key).into_owned()),
-        ..api.written(stored, api.node.id(), is_leased)
+        ..api.written(stored, api.node.id())
     }
 }
 

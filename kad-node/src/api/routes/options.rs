@@ -6,7 +6,7 @@ use crate::api::types::{Problem, QuorumQuery, WriteQuery};
 use crate::api::{Api, extract};
 use crate::operations::PutMany;
 use crate::operations::kind::{HasLease, HasTtl};
-use crate::{DEFAULT_TTL, Put, Stored};
+use crate::{DEFAULT_TTL, NetworkKind, Put, Stored};
 
 /// The largest k of any network.
 const MAX_QUORUM: usize = 32;
@@ -19,7 +19,8 @@ pub(super) fn quorum(given: Option<u8>) -> Result<Option<usize>, Problem> {
 /// The checked parameters of a write, with their defaults.
 #[derive(Clone, Copy)]
 pub(super) struct WriteParameters {
-    pub(super) ttl: Duration,
+    /// `None` for a pair that stays until it is replaced.
+    pub(super) ttl: Option<Duration>,
     pub(super) republish: bool,
     pub(super) quorum: Option<usize>,
     wait_for_all: bool,
@@ -64,6 +65,24 @@ impl Api {
         Ok(options)
     }
 
+    /// Prepares the write of key-value pairs, and returns its options.
+    pub(super) async fn pair_options(
+        &self,
+        query: &WriteQuery,
+    ) -> Result<WriteParameters, Problem> {
+        let mut options = self.write_options(query, self.node.rules().max_ttl).await?;
+        if query.ttl.is_none() && query.republish != Some(false) && self.may_write_lasting_pairs() {
+            options.ttl = None;
+        }
+        Ok(options)
+    }
+
+    /// Whether this node or the holders keep a pair without a TTL. The node must have joined.
+    pub(super) fn may_write_lasting_pairs(&self) -> bool {
+        !self.shared.options.is_temporary
+            || self.node.diagnostics().network_kind() == NetworkKind::Cluster
+    }
+
     /// Sends a write that has no choice of TTL.
     pub(super) async fn write_with_quorum<K>(
         &self,
@@ -95,7 +114,7 @@ impl Api {
             None => DEFAULT_TTL.min(max_ttl),
         };
         Ok(WriteParameters {
-            ttl,
+            ttl: Some(ttl),
             republish,
             quorum,
             wait_for_all: query.wait_for_all,

@@ -92,11 +92,7 @@ pub(super) async fn add(
         let ended = api.node.local_store().end_lease(slot).await;
         ended.map_err(NodeError::unconfirmed)?;
     }
-    Ok(Json(api.written(
-        &stored,
-        signer.node_id(),
-        options.republish,
-    )))
+    Ok(Json(api.written(&stored, signer.node_id())))
 }
 
 pub(super) async fn remove(
@@ -107,7 +103,7 @@ pub(super) async fn remove(
     let (key, _) = parse(&topic);
     let withdrawal = api.node.providers().withdraw(key).owner(api.signer());
     let stored = api.write_with_quorum(withdrawal, query).await?;
-    Ok(Json(api.written(&stored, api.signer().node_id(), false)))
+    Ok(Json(api.written(&stored, api.signer().node_id())))
 }
 
 fn describe(node: &AppNode, key: Key, providers: Listing<crate::Provider>) -> Providers {

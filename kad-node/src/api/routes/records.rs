@@ -81,11 +81,9 @@ pub(super) fn respond_with_value(
     if is_unmodified(headers, &etag(version)) {
         return (StatusCode::NOT_MODIFIED, caching, confirmed).into_response();
     }
-    let details = [
-        (KEY_HEADER, key.to_string()),
-        (EXPIRES_HEADER, Timestamp(expires).to_string()),
-    ];
-    (caching, confirmed, details, ATTACHMENT, value).into_response()
+    let key = [(KEY_HEADER, key.to_string())];
+    let expires = Timestamp::unless_never(expires).map(|time| [(EXPIRES_HEADER, time.to_string())]);
+    (caching, confirmed, key, expires, ATTACHMENT, value).into_response()
 }
 
 pub(super) async fn watch(
@@ -158,7 +156,7 @@ impl Record {
             confirmed: true,
             writer: None,
             value: Value::new(value),
-            expires: expires.map(Timestamp),
+            expires: expires.and_then(Timestamp::unless_never),
         }
     }
 }
@@ -262,7 +260,7 @@ async fn write(
             name.salt(),
             node.members().name_or_id(signer.node_id())
         )),
-        ..api.written(&stored, signer.node_id(), put.republish && value.is_some())
+        ..api.written(&stored, signer.node_id())
     };
     Ok(([(ETAG, etag(stored.version))], Json(written)).into_response())
 }
@@ -282,11 +280,7 @@ pub(super) async fn put_signed(
         .ok_or(NodeError::Record(RecordError::BadSignature))?;
     let put = api.node.put_record(record);
     let stored = api.write_with_quorum(put, query).await?;
-    Ok(Json(api.written(
-        &stored,
-        NodeId::from_public_key(&signer),
-        false,
-    )))
+    Ok(Json(api.written(&stored, NodeId::from_public_key(&signer))))
 }
 
 fn key_of(api: &Api, target: &Target) -> Key {

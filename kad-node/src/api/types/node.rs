@@ -160,6 +160,8 @@ pub(crate) struct Storage {
     pub(crate) storage_free_bytes: u64,
     /// The used bytes that are leased.
     pub(crate) storage_leased_bytes: u64,
+    /// The used bytes of the tombstones that a cluster keeps for its deleted pairs.
+    pub(crate) storage_tombstone_bytes: u64,
     /// The used bytes that wait for deletion: expired records, and the chunks of removed pins.
     pub(crate) storage_waiting_bytes: u64,
     /// The size of the store on its disk.

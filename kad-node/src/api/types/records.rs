@@ -10,7 +10,8 @@ use super::{Replicas, Timestamp, Ttl};
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct WriteQuery {
-    /// Makes it expire after this time. Default: the node republishes it until it is removed.
+    /// Makes it expire after this time. Default: a pair is permanent in a cluster; otherwise the
+    /// node republishes it until it is removed.
     pub(crate) ttl: Option<Ttl>,
     /// Whether the node republishes it; `ttl` then is the time for which it outlasts the node.
     /// Default: only without `ttl`. If it is false, the default of `ttl` is 24 h.
@@ -76,10 +77,14 @@ pub(crate) struct Written {
     /// Its replicas.
     #[serde(flatten)]
     pub(crate) replicas: Replicas,
+    /// Whether the holders keep the pair or its deletion for good, as in a cluster.
+    pub(crate) permanent: bool,
     /// Whether the node republishes it until it is removed.
     pub(crate) republished: bool,
-    /// When it expires without a republication.
-    pub(crate) expires: Timestamp,
+    /// The least time in seconds for which it outlasts the node; null unless it is republished.
+    pub(crate) outlasts_writer_s: Option<u64>,
+    /// When it expires without a republication; null if it is permanent.
+    pub(crate) expires: Option<Timestamp>,
 }
 
 /// A version of a key-value pair or of a signed record.
@@ -102,8 +107,8 @@ pub(crate) struct Record {
     /// The value; empty for a deletion and an expiry.
     #[serde(flatten)]
     pub(crate) value: Value,
-    /// When it expires without a republication; null for a deletion, an expiry, and a name in a
-    /// network of members.
+    /// When it expires without a republication; null for a permanent pair, a deletion, an expiry,
+    /// and a name in a network of members.
     pub(crate) expires: Option<Timestamp>,
 }
 

@@ -23,6 +23,13 @@ pub struct Timestamp(pub UnixTime);
 #[serde(into = "String", try_from = "String")]
 pub(crate) struct Ttl(pub Duration);
 
+impl Timestamp {
+    /// The time of an expiry; `None` for a permanent pair.
+    pub(crate) fn unless_never(time: UnixTime) -> Option<Self> {
+        (time != UnixTime::NEVER).then_some(Self(time))
+    }
+}
+
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let since_epoch = Duration::from_secs(self.0.as_secs().min(LAST_SECOND));

@@ -74,6 +74,7 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 unix,
                 observed: NodeAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))),
                 version: None,
+                network_kind: kad_core::NetworkKind::Open,
             },
             Request::FindNode { .. } => Response::Nodes {
                 closer,
@@ -154,7 +155,7 @@ impl Clients {
         number: u64,
         to: &Contact<NodeAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = quic::client(Some(&key(number)), &format!("nkad/14/{}", network()));
+        let mut config = quic::client(Some(&key(number)), &format!("nkad/15/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint

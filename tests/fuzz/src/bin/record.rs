@@ -91,7 +91,8 @@ fn check(input: &[u8]) -> bool {
     assert_eq!(Record::verify(signed, &rules(), NOW), encoded);
     let Ok(record) = encoded else { return false };
     assert!(NOW < expiry && expiry <= NOW + MAX_CLOCK_SKEW + rules().max_ttl);
-    assert!(record.end().secs_since(issued) <= rules().max_ttl.as_secs());
+    let is_permanent = record.kind() == Kind::KeyValue && record.end() == UnixTime::NEVER;
+    assert!(is_permanent || record.end().secs_since(issued) <= rules().max_ttl.as_secs());
 
     let mut changed = record.as_bytes().to_vec();
     let bit = (record.mark() >> 96) as usize % (8 * changed.len());

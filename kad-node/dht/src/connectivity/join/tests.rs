@@ -45,6 +45,7 @@ fn fixture_in(
     let (sender, state) = watch::channel(JoinState::Joining);
     let recent_contacts = remembers_contact.then_some(contact);
     let joiner = Joiner {
+        adopts_network_kind: false,
         bootstrap_ids: None,
         needs_peers: Arc::default(),
         environment: Environment::default(),
@@ -71,9 +72,22 @@ fn fixture_in(
 }
 
 impl Fixture {
+    /// Waits for a command other than a PING.
+    async fn next_command(&mut self) -> DriverCommand {
+        loop {
+            match self.commands.recv().await.unwrap() {
+                DriverCommand::Query {
+                    command: Command::Ping { .. },
+                    ..
+                } => {}
+                other => return other,
+            }
+        }
+    }
+
     /// Waits for a bootstrap query, and answers it.
     async fn answer_bootstrap(&mut self) {
-        match self.commands.recv().await.unwrap() {
+        match self.next_command().await {
             DriverCommand::Query {
                 peer_answers: _,
                 command: Command::Bootstrap { contacts },
@@ -94,7 +108,7 @@ impl Fixture {
 
     /// Waits for a bootstrap query, and reports after `delay` that no peer has answered.
     async fn fail_bootstrap(&mut self, delay: Duration) {
-        let Some(DriverCommand::Query { answer, .. }) = self.commands.recv().await else {
+        let DriverCommand::Query { answer, .. } = self.next_command().await else {
             panic!("no query")
         };
         sleep(delay).await;
@@ -126,6 +140,7 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
     let peers = [&silent, &other].map(|peer| Peer::from(peer.local().address));
     let fixture = fixture(false, false);
     let joiner = Joiner {
+        adopts_network_kind: false,
         bootstrap_ids: None,
         needs_peers: Arc::default(),
         environment: Environment::default(),

@@ -225,6 +225,14 @@ impl Driver {
             Event::ClockRecovered => {
                 tracing::info!("this machine's clock agrees with its contacts' clocks again");
             }
+            Event::NetworkKindAdopted(kind) => {
+                tracing::debug!(%kind, "took the kind of network from a bootstrap node");
+                self.parts.network_kind.send_replace(kind);
+            }
+            Event::NetworkKindDiffers(peers) => {
+                let own = *self.parts.network_kind.borrow();
+                tracing::warn!(%own, %peers, "peers are set up for another kind of network; give all nodes the same kind");
+            }
             Event::RepublishDue(ref record) => {
                 tracing::warn!(key = %record.key(), "a leased record is not republished, as this node lacks the key that has signed it");
             }

@@ -38,9 +38,11 @@ impl Node {
     /// which only their owner can change, a [`Validator`](crate::Validator) with a list of writers,
     /// or a [`RecordType`](crate::RecordType).
     ///
-    /// Without a [`ttl`](Put::ttl), this node republishes the value until it sees a newer version,
-    /// and the value outlasts the node by at most the maximum TTL. A writer that was off for longer
-    /// than that TTL may not see a newer version any more, and then revives its value.
+    /// Without a [`ttl`](Put::ttl), the pair is permanent in a [cluster](crate::NetworkKind::Cluster):
+    /// its holders keep it, whatever becomes of this node. Elsewhere it is a lease: this node
+    /// republishes the value until it sees a newer version, and the value outlasts the node by 2 to
+    /// 7 days. A writer that was off for longer may not see a newer version any more, and then
+    /// revives its value. [`Stored::retention`](crate::Stored::retention) says which case applies.
     ///
     /// # Versions
     /// The version of a write is the writer's clock in microseconds, or one more than the newest
@@ -48,11 +50,12 @@ impl Node {
     /// their clock. So once a hostile writer stops, the next write wins.
     ///
     /// A put does not read first. If holders have a greater version, the put reads that version and
-    /// writes again, so it wins against each earlier write whatever the clocks.
+    /// writes again, so it wins against each earlier write. If this node's clock is more than ten
+    /// minutes off, the put fails with [`QueryError::WrongClock`](crate::QueryError::WrongClock).
     ///
     /// If a concurrent write has won, this write succeeds as the earlier of the two, with
-    /// [`Stored::is_superseded`](crate::Stored::is_superseded). Holders keep each version for the
-    /// maximum TTL of the network, also after its own TTL, so that no earlier value returns.
+    /// [`Stored::is_superseded`](crate::Stored::is_superseded). Holders remember a version for as
+    /// long as its predecessor, also after its own TTL, so that no earlier value returns.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put<KeyValue> {
         let key = to_bytes(key);
         let value = Some(to_bytes(value));

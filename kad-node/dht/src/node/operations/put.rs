@@ -88,8 +88,8 @@ impl<K> Put<K> {
     }
 
     /// Sets the time after which the record expires: at most the maximum TTL of the network, 7 days
-    /// by default. Without a TTL, a key-value pair is [republished](Self::republish) with the
-    /// maximum TTL, and any other record lasts for [24 hours](crate::DEFAULT_TTL).
+    /// by default. Without a TTL, a key-value pair [stays](crate::Retention) until it is
+    /// replaced, and any other record lasts for [24 hours](crate::DEFAULT_TTL).
     ///
     /// A signed record expires no earlier than the version that it replaces, or holders that have
     /// missed the write would bring the old version back. A deletion ends both immediately.
@@ -103,12 +103,12 @@ impl<K> Put<K> {
 
     /// Takes a *lease* on the record: this node keeps a replica, and stores the record again before
     /// it expires, until the lease [is ended](crate::local_store::LocalStore::end_lease). A write
-    /// that fails ends no lease. It adds a lease only for a pair that has reached the small side of
-    /// a partition, as that pair replaces its predecessor later.
+    /// that fails ends no lease. It adds a lease only for a pair that may still spread, as that
+    /// pair ends the lease of its predecessor.
     ///
     /// Each republication has the same TTL, for an immutable value at least 24 hours. So the record
-    /// outlasts this node by half of its TTL or more. With a TTL below 10 s, the write fails with
-    /// [`NodeError::TtlTooShort`].
+    /// outlasts this node by the time in [`Stored::retention`]. With a TTL below 10 s, the write
+    /// fails with [`NodeError::TtlTooShort`].
     ///
     /// The node can republish immutable values, records of its own key and of its
     /// [signers](crate::Builder::signer), and typed records whose type returns

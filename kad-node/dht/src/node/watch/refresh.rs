@@ -191,7 +191,7 @@ impl Refresher {
         });
         let mut subnets = BTreeSet::new();
         let (mut holders, repeated): (Vec<_>, Vec<_>) = holders.into_iter().partition(|holder| {
-            node.network_kind.is_trusted() || subnets.insert(Source::of(holder))
+            node.network_kind.borrow().is_trusted() || subnets.insert(Source::of(holder))
         });
         holders.extend(repeated);
         holders.sort_by_key(|holder| Some(holder.id) == self.failed);

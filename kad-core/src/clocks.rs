@@ -10,12 +10,13 @@
 //! because they are new or idle, are overrepresented. Each subnet (IPv4 /24, IPv6 /48)
 //! counts once, with its latest reading.
 //!
-//! The offset is reported and can only delay the removal of records: they are removed once they
+//! The offset can fail an operation, and delay the removal of records: they are removed once they
 //! have expired by this node's clock and by those of the contacts ([`Clocks::earliest`]). If a node
 //! set its clock by its peers, they could make it drop records.
 
 use alloc::vec::Vec;
 
+use crate::record::CLOCK_TOLERANCE;
 use crate::{Duration, Event, Instant, NetworkKind, NodeId, Now, UnixTime};
 
 /// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as
@@ -47,7 +48,7 @@ const DISTRUST_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Contacts that are pinged concurrently after all clocks were dropped. The network of a machine
 /// that has just resumed may still be down, and contacts that fail twice leave the table.
-const PINGS_AT_ONCE: usize = 8;
+pub(crate) const PINGS_AT_ONCE: usize = 8;
 
 /// The clock of one contact, in 24 bytes.
 #[derive(Debug)]
@@ -60,12 +61,26 @@ struct Reading {
     skew: i64,
 }
 
+/// What the clocks of the contacts say about the dates of a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Agreement {
+    /// Together with this node, most of them accept the dates.
+    Agreed,
+    Disagreed,
+    /// PINGs in flight may decide it.
+    Pending,
+    /// No clock is known.
+    Unknown,
+}
+
 /// The readings, oldest first.
 #[derive(Debug)]
 pub(crate) struct Clocks {
     readings: Vec<Reading>,
     /// Contacts to PING after all clocks were dropped.
     pings_due: usize,
+    /// PINGs in flight for which puts wait.
+    pub(crate) awaited: u8,
     /// The end of the [`DISTRUST_PERIOD`].
     trusted_from: Instant,
     /// Whether the wall clock has jumped ahead since the start.
@@ -79,14 +94,16 @@ impl Clocks {
         Self {
             readings: Vec::new(),
             pings_due: 0,
+            awaited: 0,
             trusted_from: now + DISTRUST_PERIOD,
             has_jumped: false,
             warned: false,
         }
     }
 
-    /// Compares this node's clocks at two consecutive inputs.
-    pub(crate) fn on_input(&mut self, before: Now, now: Now) {
+    /// Compares this node's clocks at two consecutive inputs. Returns whether the wall clock was
+    /// set back.
+    pub(crate) fn on_input(&mut self, before: Now, now: Now) -> bool {
         let ahead = skew(now).saturating_sub(skew(before));
         if ahead > JUMP_THRESHOLD * 1000 {
             self.trusted_from = now.monotonic + DISTRUST_PERIOD;
@@ -96,6 +113,7 @@ impl Clocks {
                 self.pings_due = MAX_CLOCKS;
             }
         }
+        ahead < -JUMP_THRESHOLD * 1000
     }
 
     /// The number of contacts to PING now only for their clocks.
@@ -104,6 +122,50 @@ impl Clocks {
         self.pings_due -= some;
         // No record is removed before one clock is known.
         some.max(usize::from(self.readings.is_empty()))
+    }
+
+    /// Whether all these contacts have to be read for an [offset](Self::offset).
+    pub(crate) const fn needs_all(contacts: usize) -> bool {
+        contacts <= MIN_READINGS
+    }
+
+    /// Whether the application was last notified of a wrong clock.
+    pub(crate) const fn has_warned(&self) -> bool {
+        self.warned
+    }
+
+    /// Drops the clocks of all other peers, which cannot correct their readings.
+    pub(crate) fn retain(&mut self, peers: &[NodeId]) {
+        self.readings
+            .retain(|reading| peers.iter().any(|id| id.to_limbs()[0] == reading.peer));
+    }
+
+    /// Lets the latest [`PINGS_AT_ONCE`] readings vote. `accepts` gets the time of each contact
+    /// whose clock differs from this node's clock.
+    pub(crate) fn agreement(&self, now: Now, accepts: impl Fn(UnixTime) -> bool) -> Agreement {
+        let latest = self.readings.iter().rev().take(PINGS_AT_ONCE);
+        let known = latest.len();
+        let times =
+            latest.map(|reading| time_at(now, reading.skew.saturating_sub(skew(now)) / 1000));
+        let agreeing = times
+            .filter(|&time| time == now.unix || accepts(time))
+            .count();
+
+        let voters = (known + usize::from(self.awaited)).min(PINGS_AT_ONCE);
+        if agreeing > 0 && 2 * agreeing >= voters {
+            Agreement::Agreed
+        } else if self.awaited > 0 {
+            Agreement::Pending
+        } else if known > 0 {
+            Agreement::Disagreed
+        } else {
+            Agreement::Unknown
+        }
+    }
+
+    /// The wall clock of the contacts; this node's clock unless that is known to differ.
+    pub(crate) fn time_of_peers(&self, now: Now, contacts: usize) -> UnixTime {
+        time_at(now, self.offset(now, contacts).unwrap_or(0))
     }
 
     /// Whether the clock of a contact is known.
@@ -133,7 +195,21 @@ impl Clocks {
     /// if they are behind; `None` if too few are known.
     pub(crate) fn offset(&self, now: Now, contacts: usize) -> Option<i64> {
         let enough = (contacts.min(MAX_CLOCKS) * MIN_PERCENT / 100).max(MIN_READINGS);
-        self.median(now).filter(|_| self.readings.len() >= enough)
+        if self.readings.len() >= enough {
+            return self.median(now);
+        }
+
+        // Of a few clocks, most may be wrong. So the clock that is closest to this node's counts.
+        if contacts == 0 || self.readings.len() < contacts {
+            return None;
+        }
+        let offsets = self
+            .readings
+            .iter()
+            .map(|reading| reading.skew.saturating_sub(skew(now)));
+        offsets
+            .min_by_key(|offset| offset.unsigned_abs())
+            .map(to_seconds)
     }
 
     /// This node's wall clock, or that of the contacts if it is earlier, because removing a record
@@ -175,7 +251,7 @@ impl Clocks {
             odd if odd % 2 == 1 => known[half],
             _ => known[half - 1].midpoint(known[half]),
         };
-        Some(middle.saturating_add(middle.signum() * 500) / 1000)
+        Some(to_seconds(middle))
     }
 
     /// The event for an offset, if the clock has become wrong or is right again.
@@ -193,6 +269,19 @@ impl Clocks {
             _ => None,
         }
     }
+}
+
+/// The time of a clock that is `offset` seconds ahead, unless that is within the tolerance.
+const fn time_at(now: Now, offset: i64) -> UnixTime {
+    if offset.unsigned_abs() <= CLOCK_TOLERANCE.as_secs() {
+        return now.unix;
+    }
+    UnixTime::from_secs(now.unix.as_secs().saturating_add_signed(offset))
+}
+
+/// Rounds milliseconds.
+const fn to_seconds(millis: i64) -> i64 {
+    millis.saturating_add(millis.signum() * 500) / 1000
 }
 
 /// This node's wall clock less the monotonic one, in milliseconds.
@@ -336,7 +425,14 @@ mod tests {
         assert_eq!(offset(&clocks, now(9, 0)), Some(900));
         assert_eq!(clocks.offset(now(9, 0), 7), Some(900));
         assert_eq!(clocks.offset(now(9, 0), 8), None);
-        assert_eq!(offset(&read([900; 4]), now(9, 0)), None);
+        assert_eq!(read([900; 4]).offset(now(9, 0), 5), None);
+    }
+
+    #[test]
+    fn few_contacts_give_an_offset_only_if_all_disagree_with_this_node() {
+        assert_eq!(offset(&read([900]), now(9, 0)), Some(900));
+        assert_eq!(offset(&read([900; 4]), now(9, 0)), Some(900));
+        assert_eq!(offset(&read([900, 900, 900, 1]), now(9, 0)), Some(1));
     }
 
     #[test]

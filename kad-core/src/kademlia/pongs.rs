@@ -1,0 +1,168 @@
+//! What a node learns from PONGs: the clocks of its contacts (`src/clocks.rs`), and the kinds of
+//! network for which they are set up.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use crate::clocks::{Clocks, PINGS_AT_ONCE};
+use crate::query::{SingleRequest, Task};
+use crate::replication::holders::{self, sort_holders};
+use crate::replication::storing_nodes::StoringNodes;
+use crate::{Address, Contact, Event, Instant, NetworkKind, NodeId, UnixTime};
+
+/// Contacts with another kind of network that a node remembers; further contacts are ignored.
+const MAX_OTHER_KINDS: usize = 16;
+
+/// The contacts that are set up for another kind of network.
+#[derive(Debug, Default)]
+pub(super) struct OtherKinds {
+    contacts: Vec<(NodeId, NetworkKind)>,
+    has_warned: bool,
+}
+
+impl<A: Address> Kademlia<A> {
+    /// A peer has read its wall clock at the instant `at`.
+    pub(super) fn on_pong(
+        &mut self,
+        from: &Contact<A>,
+        unix: UnixTime,
+        at: Instant,
+        kind: NetworkKind,
+    ) {
+        if self.config.adopts_network_kind
+            && self.membership.bootstrap_nodes.contains(&Some(from.id))
+        {
+            self.adopt_network_kind(kind);
+        }
+        if self.table.get(from.id).is_none() {
+            return;
+        }
+
+        let subnets = from
+            .address
+            .subnets()
+            .filter(|_| !self.config.network_kind.is_trusted());
+        self.clocks
+            .read(from.id, subnets.map(|subnets| subnets.narrow), unix, at);
+
+        if let Some(others) = &mut self.other_kinds {
+            others
+                .contacts
+                .retain(|&(id, _)| id != from.id && self.table.get(id).is_some());
+        }
+        if kind != self.config.network_kind {
+            let others = self.other_kinds.get_or_insert_default();
+            if others.contacts.len() < MAX_OTHER_KINDS {
+                others.contacts.push((from.id, kind));
+            }
+        }
+    }
+
+    fn adopt_network_kind(&mut self, kind: NetworkKind) {
+        let config = Arc::make_mut(&mut self.config);
+        config.adopts_network_kind = false;
+        if config.network_kind == kind {
+            return;
+        }
+        config.network_kind = kind;
+
+        if !kind.is_trusted() {
+            self.storing_nodes = StoringNodes::new(Vec::new());
+        }
+        self.other_kinds = None;
+        self.replication.set_network_kind(kind, self.now.monotonic);
+        self.set_maintenance_timer();
+        self.emit(Event::NetworkKindAdopted(kind));
+    }
+
+    /// [`Stats::other_network_kind`](crate::Stats::other_network_kind).
+    pub(super) fn other_network_kind(&self) -> Option<NetworkKind> {
+        let others = &self.other_kinds.as_ref()?.contacts;
+        let &(_, kind) = others.iter().find(|&&(id, _)| self.is_answering(id))?;
+        let own = self.config.network_kind;
+
+        // A stranger may claim anything.
+        let entries = others.iter().filter_map(|&(id, _)| self.table.get(id));
+        let subnets = holders::count(entries.map(|entry| entry.contact), own);
+        let all = holders::count(self.table.contacts().map(|entry| entry.contact), own);
+        (own.is_trusted() || 2 * subnets > all.min(MAX_OTHER_KINDS)).then_some(kind)
+    }
+
+    /// Notifies the application if contacts have another kind of network.
+    pub(super) fn check_network_kind(&mut self) {
+        let other = self.other_network_kind();
+        let Some(others) = &mut self.other_kinds else {
+            return;
+        };
+        let has_warned = core::mem::replace(&mut others.has_warned, other.is_some());
+        if let Some(kind) = other.filter(|_| !has_warned) {
+            self.emit(Event::NetworkKindDiffers(kind));
+        }
+    }
+
+    /// The offset of the clocks of the contacts in seconds, if enough of them are known.
+    pub(super) fn clock_offset(&self) -> Option<i64> {
+        self.clocks.offset(self.now, self.table.len())
+    }
+
+    /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn
+    /// their clocks if too few are known.
+    pub(super) fn check_clock(&mut self) {
+        let needs_all = Clocks::needs_all(self.table.len());
+        let due = self.clocks.take_pings();
+        let count = if needs_all { self.table.len() } else { due };
+
+        // Among few nodes, the wrong clock may have been that of a contact.
+        let is_outdated =
+            |id| !self.clocks.has_reading(id) || needs_all && self.clocks.has_warned();
+        let unread = self
+            .table
+            .contacts()
+            .filter(|entry| entry.failures == 0 && is_outdated(entry.contact.id));
+        self.probe_all(
+            unread
+                .take(count)
+                .map(|entry| entry.contact.clone())
+                .collect(),
+        );
+
+        if let Some(event) = self.clocks.check(self.clock_offset()) {
+            self.emit(event);
+        }
+    }
+
+    /// Carries out [`Action::ReadClocks`](crate::operation::Action::ReadClocks).
+    pub(super) fn read_clocks(&mut self) {
+        if self.clocks.awaited > 0 {
+            return;
+        }
+
+        // If all contacts have failed, this node was offline, and they may be alive.
+        let all_failed = self.table.contacts().all(|entry| entry.failures > 0);
+        let alive = self
+            .table
+            .contacts()
+            .filter(|entry| all_failed || entry.failures == 0);
+        let mut contacts = Vec::from_iter(alive.map(|entry| entry.contact.clone()));
+        self.clocks
+            .retain(&Vec::from_iter(contacts.iter().map(|contact| contact.id)));
+
+        // In an open network, this order begins with one contact of each subnet.
+        let kind = self.config.network_kind;
+        let subnets = holders::count(contacts.iter(), kind);
+        sort_holders(&mut contacts, self.local_id().to_key(), kind);
+        contacts.truncate(subnets.min(PINGS_AT_ONCE));
+
+        self.clocks.awaited = contacts.len() as u8;
+        for contact in contacts {
+            self.start(None, Task::Single(SingleRequest::ping(contact)), None);
+        }
+    }
+
+    /// A PING of [`read_clocks`](Self::read_clocks) has ended.
+    pub(super) fn on_clock_read(&mut self) {
+        self.clocks.awaited -= 1;
+        self.operations.on_clock_read();
+    }
+}

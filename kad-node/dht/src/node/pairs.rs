@@ -1,0 +1,257 @@
+//! The operations on all key-value pairs: listing, export, import, and dropping tombstones.
+
+mod import;
+mod line;
+mod list;
+mod machines;
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use kad_core::{NetworkKind, UnixTime};
+
+pub use self::import::{FailedLine, ImportError, Imported, LineError, MAX_FAILED_LINES};
+use self::machines::{Machine, Machines, PARALLEL_CALLS};
+use crate::engine::pairs::{Page, Visit};
+use crate::{Node, NodeError, Pair};
+
+/// The passes that drop tombstones. A concurrent repair may copy tombstones to a node that has just
+/// dropped them.
+const MAX_DROP_PASSES: usize = 3;
+
+/// All key-value pairs of a cluster or of one node, as returned by [`Node::pairs`].
+///
+/// ```
+/// # use kad_dht::{NetworkKind, Node};
+/// use futures::TryStreamExt as _;
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let builder = Node::builder().listen("127.0.0.1:0".parse()?);
+/// let node = builder.network_kind(NetworkKind::Cluster).spawn().await?;
+/// node.put_many([("city/fr", "Paris"), ("river/fr", "Seine")]).await?;
+///
+/// let mut cities = node.pairs().list("city/").await?;
+/// while let Some(city) = cities.try_next().await? {
+///     assert_eq!(city.pair.value, "Paris");
+/// }
+///
+/// let backup: Vec<_> = node.pairs().export("").await?.try_collect().await?;
+/// let imported = node.pairs().import(&backup.concat()[..]).await?;
+/// assert_eq!(imported.stored, 2);
+/// # node.shutdown().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone, Copy)]
+pub struct Pairs<'a> {
+    node: &'a Node,
+}
+
+/// The pairs that a list or an export covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// All pairs of the cluster, each confirmed by a read quorum.
+    Cluster,
+    /// The replicas and the leases in the store of this node, which is not part of a cluster. Other
+    /// nodes may have further pairs and newer versions. The validator is not asked.
+    Node,
+}
+
+/// An item of [`Pairs::list`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListedPair {
+    /// The key.
+    pub key: Bytes,
+    /// Its value.
+    pub pair: Pair,
+    /// When the value ends. `None` if the pair is permanent, or if this node has written it without
+    /// a TTL and republishes it.
+    pub expires: Option<UnixTime>,
+}
+
+/// The items of a list or of an export, in the order of the hashes of their keys. An error is the
+/// last item, and means that pairs are missing.
+#[must_use = "streams do nothing unless polled"]
+pub struct PairStream<T> {
+    scope: Scope,
+    items: BoxStream<'static, Result<T, PairsError>>,
+}
+
+/// The result of [`Pairs::drop_tombstones`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Dropped {
+    /// The replicas of tombstones that were removed, on all nodes together.
+    pub replicas: u64,
+    /// The storing nodes that were asked.
+    pub nodes: usize,
+}
+
+/// Why an operation on all pairs has failed.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum PairsError {
+    /// Too many storing nodes of the cluster do not answer, or their stores fail.
+    #[error("only {answering} of the {nodes} storing nodes of the cluster answer")]
+    Unanswered {
+        /// The nodes that have answered each request.
+        answering: usize,
+        /// The nodes that count, including absent machines.
+        nodes: usize,
+    },
+    /// Tombstones expire by themselves outside a cluster.
+    #[error("this node is not part of a cluster")]
+    NotACluster,
+    /// A lookup has failed, or the read of a pair has failed or was not confirmed.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+impl Node {
+    /// Lists, exports and imports key-value pairs, and drops their tombstones.
+    #[must_use]
+    pub const fn pairs(&self) -> Pairs<'_> {
+        Pairs { node: self }
+    }
+}
+
+impl Pairs<'_> {
+    /// Lists the pairs whose keys begin with `prefix`, each once: all pairs of a cluster, and
+    /// elsewhere the pairs on this node. [`PairStream::scope`] says which.
+    ///
+    /// The list is not a snapshot: a pair that is written or deleted meanwhile may or may not be
+    /// in it. Keys are hashed, so each storing node examines all its pairs, whatever the prefix.
+    /// The stream holds 256 keys for each node, and at most 128 values.
+    ///
+    /// # Errors
+    /// The call or the stream fails with [`PairsError::Unanswered`] if the silent nodes could be the
+    /// only holders of an acknowledged pair, and with [`PairsError::Node`] if a pair cannot be
+    /// confirmed.
+    pub async fn list(
+        self,
+        prefix: impl AsRef<[u8]>,
+    ) -> Result<PairStream<ListedPair>, PairsError> {
+        let prefix = Bytes::copy_from_slice(prefix.as_ref());
+        let scope = self.scope().await;
+        let items = match scope {
+            Scope::Cluster => list::of_cluster(self.node.clone(), prefix).await?,
+            Scope::Node => list::of_node(self.node.clone(), prefix),
+        };
+        Ok(PairStream { scope, items })
+    }
+
+    /// Returns the pairs of [`list`](Self::list) as JSON Lines, one line in each item:
+    ///
+    /// ```json
+    /// {"key":"city","value":"Paris"}
+    /// {"key":"session/7","value":{"base64":"/wA="},"expires":1893456000}
+    /// ```
+    ///
+    /// Bytes that are not UTF-8 are in base64 (RFC 4648). `expires` is [`ListedPair::expires`] in
+    /// seconds since 1970.
+    ///
+    /// # Errors
+    /// As for [`list`](Self::list).
+    pub async fn export(self, prefix: impl AsRef<[u8]>) -> Result<PairStream<Bytes>, PairsError> {
+        let PairStream { scope, items } = self.list(prefix).await?;
+        let items = items.map_ok(|listed| line::encode(&listed)).boxed();
+        Ok(PairStream { scope, items })
+    }
+
+    /// Frees the space of the pairs that were deleted, or whose TTL has ended, at least `age` ago,
+    /// on all nodes of the cluster.
+    ///
+    /// **The old value of such a key returns if any store still has it**: a machine that was
+    /// forgotten and starts again, a restored disk, or a client with a lease. Choose an age above
+    /// the longest such absence, and above the repair interval of one hour.
+    ///
+    /// # Errors
+    /// [`PairsError::NotACluster`]. [`PairsError::Unanswered`] unless all storing nodes answer; nothing
+    /// is dropped if a node is absent at the start.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, repair restores the tombstones that only some nodes have dropped.
+    pub async fn drop_tombstones(self, age: Duration) -> Result<Dropped, PairsError> {
+        if self.scope().await != Scope::Cluster {
+            return Err(PairsError::NotACluster);
+        }
+        let mut machines = Machines::find(self.node).await?;
+        machines.check_all_answer()?;
+
+        let visit = Visit::Drop {
+            before: self.node.now() - age,
+        };
+        let mut replicas = 0;
+        for _ in 0..MAX_DROP_PASSES {
+            let drops = Vec::from_iter(
+                machines
+                    .answering
+                    .iter_mut()
+                    .map(|machine| visit_all(self.node, machine, &visit)),
+            );
+            let counts: Vec<u64> = stream::iter(drops)
+                .buffer_unordered(PARALLEL_CALLS)
+                .collect()
+                .await;
+            machines.check_all_answer()?;
+
+            let dropped: u64 = counts.into_iter().sum();
+            replicas += dropped;
+            if dropped == 0 {
+                break;
+            }
+        }
+        Ok(Dropped {
+            replicas,
+            nodes: machines.answering.len(),
+        })
+    }
+
+    async fn scope(self) -> Scope {
+        // A client learns the kind of network when it joins. If that fails, so do its requests.
+        let _ = self.node.joined().await;
+        match self.node.network_kind() {
+            NetworkKind::Cluster => Scope::Cluster,
+            NetworkKind::Private | NetworkKind::Open => Scope::Node,
+        }
+    }
+}
+
+/// Visits all pages of a machine, and returns the number of their keys.
+async fn visit_all(node: &Node, machine: &mut Machine, visit: &Visit) -> u64 {
+    let mut keys = 0;
+    machine.position = Page::START;
+    while machine.position < Page::END && !machine.has_failed {
+        keys += machine.next_page(node, visit).await.len() as u64;
+    }
+    keys
+}
+
+impl<T> PairStream<T> {
+    /// The pairs that the stream covers.
+    #[must_use]
+    pub const fn scope(&self) -> Scope {
+        self.scope
+    }
+}
+
+impl<T> Stream for PairStream<T> {
+    type Item = Result<T, PairsError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.items.poll_next_unpin(context)
+    }
+}
+
+impl<T> fmt::Debug for PairStream<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PairStream")
+            .field("scope", &self.scope)
+            .finish_non_exhaustive()
+    }
+}

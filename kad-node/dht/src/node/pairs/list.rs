@@ -1,0 +1,185 @@
+//! Lists pairs in two steps. The storing nodes name their keys, in pages that are merged. An
+//! ordinary read then decides about each key, with its quorum, its validator and its read repair.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_core::outcome::QueryStats;
+use kad_core::record::{CLOCK_TOLERANCE, MAX_CLOCK_SKEW, Slot, reissue};
+use kad_core::{Key, Kind, QueryError, Read, Record, UnixTime};
+
+use super::machines::{Machines, PARALLEL_CALLS};
+use super::{ListedPair, PairsError};
+use crate::engine::pairs::{Page, PairsServer, Visit};
+use crate::node::signed::NewestVersion;
+use crate::{Node, NodeError, Pair};
+
+/// The pairs that are read concurrently; at most 8 MiB.
+const PARALLEL_READS: usize = 128;
+
+type Items = BoxStream<'static, Result<ListedPair, PairsError>>;
+
+/// The union of the keys of all storing nodes, in ascending order.
+struct ClusterKeys {
+    node: Node,
+    visit: Visit,
+    machines: Machines,
+    /// Keys that were named and not returned yet: at most one page of each machine.
+    pending: BTreeSet<Key>,
+}
+
+impl ClusterKeys {
+    /// The next keys; none at the end.
+    async fn next(&mut self) -> Result<Vec<Key>, PairsError> {
+        loop {
+            // No machine can name a key again that all of them have passed.
+            let positions = self
+                .machines
+                .answering
+                .iter()
+                .map(|machine| machine.position);
+            let covered = positions.min().unwrap_or(Page::END);
+            let keys = Vec::from_iter(
+                self.pending
+                    .extract_if(..=covered, |_| true)
+                    .take(PARALLEL_READS),
+            );
+            if !keys.is_empty() || covered == Page::END {
+                return Ok(keys);
+            }
+
+            let behind = self
+                .machines
+                .answering
+                .iter_mut()
+                .filter(|machine| machine.position == covered);
+            let calls =
+                Vec::from_iter(behind.map(|machine| machine.next_page(&self.node, &self.visit)));
+            let pages: Vec<_> = stream::iter(calls)
+                .buffer_unordered(PARALLEL_CALLS)
+                .collect()
+                .await;
+            self.pending.extend(pages.into_iter().flatten());
+            self.machines.check_coverage()?;
+        }
+    }
+}
+
+pub(super) async fn of_cluster(node: Node, prefix: Bytes) -> Result<Items, PairsError> {
+    let mut machines = Machines::find(&node).await?;
+    machines.check_coverage()?;
+
+    let keys = ClusterKeys {
+        node,
+        visit: Visit::List {
+            prefix: prefix.clone(),
+        },
+        machines,
+        pending: BTreeSet::new(),
+    };
+    let batches = stream::try_unfold(keys, |mut keys| async move {
+        let batch = keys.next().await?;
+        if batch.is_empty() {
+            return Ok::<_, PairsError>(None);
+        }
+        let reads = Vec::from_iter(batch.into_iter().map(|key| read_confirmed(&keys.node, key)));
+        let pairs = try_join_all(reads).await?;
+        Ok(Some((
+            stream::iter(pairs.into_iter().flatten().map(Ok)),
+            keys,
+        )))
+    });
+
+    // A holder cannot check the prefix of a damaged replica.
+    let matches = move |listed: &ListedPair| std::future::ready(listed.key.starts_with(&prefix));
+    Ok(batches.try_flatten().try_filter(matches).boxed())
+}
+
+async fn read_confirmed(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeError> {
+    let _permit = node.inner.bulk_reads.acquire().await;
+    let (found, stats) = match node.find(key, Kind::KeyValue, Read::Quorum, None).await {
+        // The deny list hides a key from reads too.
+        Err(NodeError::Denied(_)) => return Ok(None),
+        found => found?,
+    };
+    if let Some(shortfall) = found.shortfall {
+        return Err(QueryError::QuorumNotMet(shortfall).into());
+    }
+    Ok(listed(&NewestVersion::new(found, stats), node.now()))
+}
+
+pub(super) fn of_node(node: Node, prefix: Bytes) -> Items {
+    let server = PairsServer {
+        reader: node.inner.reader.clone(),
+        storage: node.inner.storage.clone(),
+        environment: node.inner.environment.clone(),
+    };
+    let page = Page {
+        last: Page::START,
+        keys: Vec::new(),
+    };
+    let start = (node, server, Visit::List { prefix }, page);
+
+    let items = stream::try_unfold(start, |(node, server, visit, mut page)| async move {
+        loop {
+            while let Some(key) = page.keys.pop() {
+                if let Some(pair) = read_local(&node, key).await? {
+                    return Ok(Some((pair, (node, server, visit, page))));
+                }
+            }
+            if page.last == Page::END {
+                return Ok(None);
+            }
+            page = server.visit(visit.clone(), page.last).await?;
+            page.keys.reverse();
+        }
+    });
+    items.boxed()
+}
+
+async fn read_local(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeError> {
+    let slot = Slot::new(key, Kind::KeyValue);
+    let Some(stored) = node.read_store(move |reader| reader.get(&slot)).await? else {
+        return Ok(None);
+    };
+    let now = node.now();
+    if stored.lease_ttl.is_none() && !stored.raw.is_live(now) {
+        return Ok(None);
+    }
+
+    // A lease ends while its node is off or has no peers, and is then signed again.
+    let rules = node.rules();
+    let time = stored
+        .valid_at(now)
+        .max(stored.raw.date().unwrap_or_default() - MAX_CLOCK_SKEW);
+    let mut record = Record::verify(stored.raw, rules, time)?;
+    if !record.is_live(now) {
+        record = reissue(&record, &node.inner.signers, rules, now).unwrap_or(record);
+    }
+
+    let newest = NewestVersion {
+        record: Some(record),
+        holders: 1,
+        stats: QueryStats::default(),
+        is_confirmed: false,
+    };
+    // The store counts the TTL of a lease from its own write, which follows the signature.
+    let has_no_ttl = stored
+        .lease_ttl
+        .is_some_and(|ttl| ttl + CLOCK_TOLERANCE >= rules.max_ttl);
+    Ok(listed(&newest, now).map(|listed| ListedPair {
+        expires: listed.expires.filter(|_| !has_no_ttl),
+        ..listed
+    }))
+}
+
+fn listed(newest: &NewestVersion, now: UnixTime) -> Option<ListedPair> {
+    let record = newest.record.as_ref()?;
+    Some(ListedPair {
+        key: record.as_bytes().slice_ref(record.name()),
+        pair: Pair::new(newest.version(now)?),
+        expires: Some(record.end()).filter(|&end| end != UnixTime::NEVER),
+    })
+}

@@ -1,0 +1,167 @@
+//! Finds all storing nodes of a cluster, and asks them for pages of their pairs.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::stream::{self, StreamExt as _};
+use kad_core::replication::summary::Prefix;
+use kad_core::{Contact, Kademlia, Key, NodeId, QueryError};
+use kad_net::quic::NodeAddress;
+
+use super::PairsError;
+use crate::engine::pairs::{self, Page, Visit};
+use crate::{CallError, Node, NodeError};
+
+/// The nodes that are asked concurrently.
+pub(super) const PARALLEL_CALLS: usize = 64;
+
+/// A storing node, and the progress through its pairs.
+pub(super) struct Machine {
+    contact: Contact<NodeAddress>,
+    /// The last key that its pages have covered.
+    pub(super) position: Key,
+    pub(super) has_failed: bool,
+}
+
+/// The storing nodes of a cluster.
+pub(super) struct Machines {
+    pub(super) answering: Vec<Machine>,
+    /// Their number, with the nodes that are absent or have failed.
+    nodes: usize,
+    k: usize,
+}
+
+impl Machine {
+    /// The keys of the next page; none if the node fails.
+    pub(super) async fn next_page(&mut self, node: &Node, visit: &Visit) -> Vec<Key> {
+        let answer = self.call(node, visit.encode(self.position)).await;
+        let Some(page) = answer
+            .ok()
+            .and_then(|answer| Page::decode(&answer, self.position))
+        else {
+            self.has_failed = true;
+            return Vec::new();
+        };
+        self.position = page.last;
+        page.keys
+    }
+
+    /// Repeats a failed call once, as a long list would otherwise lose its nodes one by one.
+    async fn call(&self, node: &Node, request: Bytes) -> Result<Bytes, CallError> {
+        let protocol = pairs::protocol();
+        let call = || node.call(self.contact.clone(), &protocol, request.clone());
+        match call().await {
+            Err(CallError::Timeout | CallError::Transport(_) | CallError::Busy) => call().await,
+            answer => answer,
+        }
+    }
+
+    /// `None` if the node stores no pairs.
+    async fn probe(node: &Node, contact: Contact<NodeAddress>) -> Option<Self> {
+        let mut machine = Self {
+            contact,
+            position: Page::START,
+            has_failed: false,
+        };
+        let nothing = Visit::List {
+            prefix: Bytes::new(),
+        }
+        .encode(Page::END);
+        match machine.call(node, nothing).await {
+            Err(CallError::NoHandler) => return None,
+            answer => machine.has_failed = answer.is_err(),
+        }
+        Some(machine)
+    }
+}
+
+impl Machines {
+    pub(super) async fn find(node: &Node) -> Result<Self, PairsError> {
+        let mut servers = find_servers(node).await?;
+        if node.is_storing() {
+            servers.insert(node.id(), node.local().clone());
+        }
+        let probes = Vec::from_iter(
+            servers
+                .into_values()
+                .map(|contact| Machine::probe(node, contact)),
+        );
+        let probed: Vec<_> = stream::iter(probes)
+            .buffer_unordered(PARALLEL_CALLS)
+            .collect()
+            .await;
+        let answering = Vec::from_iter(probed.into_iter().flatten());
+
+        node.cluster().count_storing_nodes().await?;
+        let engine = &node.inner.engine;
+        let known = engine
+            .inspect(|machine| machine.storing_nodes().to_vec())
+            .await?;
+        let counted = engine.inspect(Kademlia::count_storing_nodes).await?;
+        let is_cut_off = engine.inspect(Kademlia::is_cut_off).await?;
+
+        // Only a storing node is notified when a machine leaves.
+        let is_found = |id| answering.iter().any(|machine| machine.contact.id == id);
+        let absent = known
+            .iter()
+            .filter(|known| node.is_storing() && !is_found(known.contact.id))
+            .count();
+
+        // A node of a large cluster counts only the machines near its own id.
+        let nodes = counted.max(answering.len() + absent.max(is_cut_off.into()));
+        Ok(Self {
+            answering,
+            nodes,
+            k: node.inner.config.k,
+        })
+    }
+
+    /// Fails if the silent nodes are a majority of a replica set, which is all that a write needs.
+    pub(super) fn check_coverage(&mut self) -> Result<(), PairsError> {
+        // A read needs a majority too, so half of a small cluster is not enough.
+        self.check(self.nodes.min(self.k).saturating_sub(1) / 2)
+    }
+
+    pub(super) fn check_all_answer(&mut self) -> Result<(), PairsError> {
+        self.check(0)
+    }
+
+    fn check(&mut self, may_be_silent: usize) -> Result<(), PairsError> {
+        self.answering.retain(|machine| !machine.has_failed);
+        let answering = self.answering.len();
+        if answering == 0 || self.nodes - answering > may_be_silent {
+            return Err(PairsError::Unanswered {
+                answering,
+                nodes: self.nodes,
+            });
+        }
+        Ok(())
+    }
+}
+
+/// All other servers that answer. A lookup has found all nodes under a prefix if it has also found
+/// a node outside of it; otherwise both halves of the prefix get lookups of their own.
+async fn find_servers(node: &Node) -> Result<BTreeMap<NodeId, Contact<NodeAddress>>, NodeError> {
+    let mut servers = BTreeMap::new();
+    let mut prefixes = vec![Prefix::ALL];
+    while let Some(prefix) = prefixes.pop() {
+        let closest = match node.closest(prefix.first()).await {
+            Ok(closest) => closest.contacts,
+            Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered))
+                if servers.is_empty() =>
+            {
+                break;
+            }
+            Err(error) => return Err(error),
+        };
+
+        let inside = closest
+            .iter()
+            .filter(|contact| prefix.contains(contact.id.to_key()));
+        if inside.count() >= node.inner.config.k {
+            prefixes.extend(prefix.halves().into_iter().flatten());
+        }
+        servers.extend(closest.into_iter().map(|contact| (contact.id, contact)));
+    }
+    Ok(servers)
+}
