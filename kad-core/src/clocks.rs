@@ -16,7 +16,7 @@
 
 use alloc::vec::Vec;
 
-use crate::record::CLOCK_TOLERANCE;
+use crate::record::{CLOCK_TOLERANCE, MAX_CLOCK_SKEW};
 use crate::{Duration, Event, Instant, NetworkKind, NodeId, Now, UnixTime};
 
 /// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as
@@ -79,7 +79,7 @@ pub(crate) struct Clocks {
     readings: Vec<Reading>,
     /// Contacts to PING after all clocks were dropped.
     pings_due: usize,
-    /// PINGs in flight for which puts wait.
+    /// PINGs in flight for which operations wait.
     pub(crate) awaited: u8,
     /// The end of the [`DISTRUST_PERIOD`].
     trusted_from: Instant,
@@ -163,9 +163,23 @@ impl Clocks {
         }
     }
 
-    /// The wall clock of the contacts; this node's clock unless that is known to differ.
-    pub(crate) fn time_of_peers(&self, now: Now, contacts: usize) -> UnixTime {
-        time_at(now, self.offset(now, contacts).unwrap_or(0))
+    /// The clock that is furthest ahead among this node and the latest [`PINGS_AT_ONCE`] readings.
+    /// Strangers may lie, so in an open network the median stands for all contacts.
+    pub(crate) fn latest(&self, now: Now, kind: NetworkKind) -> UnixTime {
+        let offset = if kind.is_trusted() {
+            let recent = self.readings.iter().rev().take(PINGS_AT_ONCE);
+            recent
+                .map(|reading| reading.skew.saturating_sub(skew(now)) / 1000)
+                .max()
+        } else {
+            self.median(now)
+        };
+        time_at(now, offset.unwrap_or(0).max(0))
+    }
+
+    /// Whether the [latest](Self::latest) clock signs records that this node refuses.
+    pub(crate) fn may_be_behind(&self, now: Now, kind: NetworkKind) -> bool {
+        self.latest(now, kind) > now.unix + MAX_CLOCK_SKEW
     }
 
     /// Whether the clock of a contact is known.

@@ -192,7 +192,8 @@ impl<A: Address> Kademlia<A> {
         if was_set_back {
             // The holders may have refused the leases while the clock was ahead.
             self.replication.scan_by(now.monotonic);
-            self.set_maintenance_timer();
+            self.operations.versions.forget_postdated(now.unix);
+            self.repair_dates();
         }
 
         mem::swap(&mut self.out, out);

@@ -17,6 +17,7 @@
 mod error;
 mod kind;
 mod layout;
+mod postdated;
 mod precedence;
 pub(crate) mod store;
 mod types;
@@ -34,11 +35,12 @@ pub use self::layout::{
     IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SALT,
     RawRecord,
 };
+pub use self::postdated::{REDATED_VERSION, corrects_date};
 pub use self::precedence::{Verdict, precedence, put_status, version_order};
 pub use self::types::{Checked, RecordType, RecordTypeId, RecordTypes};
 pub use self::versions::{
-    REPUBLISHED_TTL, is_republishable, next_key_value, next_version, next_version_number, reissue,
-    sign_again,
+    REPUBLISHED_TTL, is_republishable, next_key_value, next_version, next_version_number, redate,
+    reissue, sign_again,
 };
 use crate::crypto::{self, Domain, Keypair};
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use kad_core::driver::{Approval, Check, Due, DueRecord, Leased, UnreadValue};
 use kad_core::protocol::{FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want};
-use kad_core::record::{MAX_RECORD, RawRecord, Slot, reissue};
+use kad_core::record::{MAX_RECORD, RawRecord, Slot, redate, reissue};
 use kad_core::replication::summary::{
     Difference, Fingerprint, LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS,
     Prefix, Segment, find_record, listed_mark,
@@ -71,8 +71,11 @@ fn execute_as(
     now: UnixTime,
 ) -> Result<StoreReply, StoreError> {
     store.set_time(now);
+    store.set_rules(rules.clone());
     match &op {
-        StoreOp::Put { entries, origin } => {
+        StoreOp::Put {
+            entries, origin, ..
+        } => {
             store.prefetch(&Prefetch::for_puts(entries, *origin))?;
         }
         StoreOp::ExtendTtl { values, .. } | StoreOp::Reschedule { values, .. } => {
@@ -81,7 +84,11 @@ fn execute_as(
         _ => {}
     }
     let reply = match op {
-        StoreOp::Put { entries, origin } => {
+        StoreOp::Put {
+            entries,
+            origin,
+            latest_clock,
+        } => {
             let put = |StoreEntry {
                            record, expected, ..
                        }| match &record {
@@ -90,6 +97,7 @@ fn execute_as(
                         record,
                         expected,
                         origin,
+                        latest_clock,
                     })
                     .unwrap_or(Verdict::Failed),
                 Err(error) => Verdict::Refused(*error),
@@ -171,6 +179,7 @@ pub fn read(
     match op {
         StoreOp::Get { query, .. } => verifier.get(query),
         StoreOp::Due(due) => verifier.due(due),
+        StoreOp::Redate { slots } => verifier.redate(slots),
         StoreOp::Fetch { segment, marks } => verifier.fetch(*segment, marks),
         StoreOp::Summarize { segments } => {
             let segments = segments.iter().take(MAX_COMPARED);
@@ -382,6 +391,21 @@ impl Verifier<'_> {
         }))
     }
 
+    fn redate(&mut self, slots: &[Slot]) -> Result<StoreReply, StoreError> {
+        let mut records = Vec::new();
+        for slot in slots.iter().take(MAX_RECORDS) {
+            if let Some(entry) = self.reader.entry(slot)?
+                && let Some(record) = self.load(*slot, entry)?
+            {
+                records.extend(redate(&record, self.signers, self.rules, self.now));
+            }
+        }
+        Ok(StoreReply::Fetched {
+            records,
+            more: false,
+        })
+    }
+
     /// Considers only the first [`MAX_LISTED`] records of the segment, as [`compare`] lists no
     /// others, so that peers cannot make the node read its whole store.
     fn fetch(&mut self, segment: Segment, marks: &[u128]) -> Result<StoreReply, StoreError> {
@@ -459,10 +483,8 @@ impl Verifier<'_> {
 
     /// Returns a leased signed record also after its expiry.
     fn verify_even_expired(&mut self, stored: StoredRecord) -> Option<Record> {
-        let time = stored.valid_at(self.now);
         let slot = stored.slot;
-        let raw = stored.with_valid_expiry(self.rules.max_ttl, self.now);
-        match Record::verify(raw, self.rules, time) {
+        match stored.verify(self.rules, self.now) {
             Ok(record) if record.slot() == slot => return Some(record),
             Ok(_) => (self.damaged)(&slot, Damage::Misplaced),
             // The node may have run with further types before.

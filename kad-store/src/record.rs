@@ -3,7 +3,7 @@
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
 use kad_core::record::{RawRecord, ReplicaClass, Slot};
-use kad_core::{Duration, Kind, Record, UnixTime};
+use kad_core::{Duration, Kind, Record, RecordError, Rules, UnixTime};
 
 use crate::layout::ROW_BYTES;
 
@@ -17,6 +17,9 @@ pub struct Put<'a> {
     /// Where it comes from. A slot stays leased until its record is removed, and an immutable value
     /// is republished with the longest TTL that it was leased with.
     pub origin: Origin,
+    /// The latest known clock, for [`corrects_date`](kad_core::record::corrects_date). With
+    /// [`UnixTime::NEVER`], no record gives way to a smaller version.
+    pub latest_clock: UnixTime,
 }
 
 impl<'a> Put<'a> {
@@ -33,6 +36,7 @@ impl<'a> Put<'a> {
             record,
             expected: None,
             origin: Origin::Peer(source),
+            latest_clock: UnixTime::NEVER,
         }
     }
 
@@ -43,11 +47,12 @@ impl<'a> Put<'a> {
             record,
             expected: None,
             origin: Origin::Lease { due },
+            latest_clock: UnixTime::NEVER,
         }
     }
 }
 
-/// A record as it was read from a store. Verify it with [`Record::verify`].
+/// A record as it was read from a store. Disks fail, so [verify](Self::verify) it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredRecord {
     /// The slot where it was found. Compare it with that of the verified record.
@@ -65,6 +70,25 @@ pub struct StoredRecord {
 }
 
 impl StoredRecord {
+    /// Verifies the record for the [time at which it is valid](Self::valid_at). A typed record that
+    /// this node has written before its clock went back is verified for its last second.
+    ///
+    /// # Errors
+    /// As for [`Record::verify`].
+    pub fn verify(self, rules: &Rules, now: UnixTime) -> Result<Record, RecordError> {
+        let time = self.valid_at(now);
+        let is_local = self.source == Source::UNKNOWN;
+        let raw = self.with_valid_expiry(rules.max_ttl, now);
+        let last_second = raw.expiry() - Duration::from_secs(1);
+
+        match Record::verify(raw.clone(), rules, time) {
+            Err(_) if is_local && rules.is_postdated(&raw, time) => {
+                Record::verify(raw, rules, last_second)
+            }
+            result => result,
+        }
+    }
+
     /// The time for which to verify the record. That is `now`, but the last valid second of a lease
     /// that has expired, and the date of a record that the store has accepted before the clock went
     /// back.

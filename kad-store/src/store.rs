@@ -19,8 +19,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
-use kad_core::record::{Content, RawRecord, Slot, put_status, version_order};
-use kad_core::{Duration, Key, Kind, Record, RecordError, UnixTime, Verdict};
+use kad_core::record::{
+    Content, REDATED_VERSION, RawRecord, Slot, corrects_date, put_status, version_order,
+};
+use kad_core::{Duration, Key, Kind, Record, RecordError, Rules, UnixTime, Verdict};
 use parking_lot::RwLock;
 
 use self::admission::Full;
@@ -73,6 +75,7 @@ pub struct Store {
     tables: Tables,
     shared: Arc<Shared>,
     put_rule: PutRule,
+    rules: Option<Rules>,
     limits: Limits,
     /// The sums of all records, including the changes since the last flush.
     totals: Totals,
@@ -191,6 +194,7 @@ impl Store {
             tables,
             shared: Arc::new(shared),
             put_rule: Arc::new(put_status),
+            rules: None,
             limits,
             totals: Totals::default(),
             disk: DiskBudget::UNLIMITED,
@@ -230,6 +234,12 @@ impl Store {
     /// Sets the time by which writes and [`usage`](Self::usage) decide what has expired. Readers have [their own](Reader::set_time).
     pub fn set_time(&mut self, now: UnixTime) {
         self.totals.set_time(now);
+    }
+
+    /// Sets the rules by which the store recognises a [postdated](Rules::is_postdated) record.
+    /// Without them, such a record blocks its slot until it expires.
+    pub fn set_rules(&mut self, rules: Rules) {
+        self.rules = Some(rules);
     }
 
     /// Sets by how much the store may still grow on its disk. Each admitted record reduces the
@@ -287,14 +297,12 @@ impl Store {
             put.origin,
             Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN)
         );
-        let is_hidden = |raw: &&RawRecord| {
-            is_local && slot.kind != Kind::Immutable && raw.expiry() <= now
-                || corrects_date(raw, put, now)
-        };
+        let is_hidden =
+            |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
         let old_raw = old
             .and_then(|old| old.raw.as_ref())
             .filter(|raw| !is_hidden(raw));
-        let verdict = (self.put_rule)(old_raw, put.record, put.expected);
+        let verdict = self.judge(old_raw, put);
         let is_same = |stored: &&SlotContent| {
             let bytes = stored.raw.as_ref().map(RawRecord::as_bytes);
             bytes == Some(put.record.as_bytes())
@@ -315,7 +323,7 @@ impl Store {
         let old_version = old.and_then(|old| old.raw.as_ref());
         let is_overwritten = slot.kind == Kind::KeyValue
             && matches!(put.origin, Origin::Peer(_))
-            && old_version.is_some_and(|old| version_order(old, put.record).is_ne());
+            && old_version.is_some_and(|old| ends_lease(old, put.record));
         let is_read_repair =
             is_local && old_version.and_then(RawRecord::author) != put.record.author();
         let replaces_version = old.is_some() && matches!(slot.kind, Kind::Signed | Kind::KeyValue);
@@ -528,6 +536,26 @@ impl Store {
         self.check_batch([slot], 0)?;
         self.delete(*slot, old);
         Ok(true)
+    }
+
+    /// Applies the put rule, with its exception for a postdated record.
+    fn judge(&self, old: Option<&RawRecord>, put: Put<'_>) -> Verdict {
+        let verdict = (self.put_rule)(old, put.record, put.expected);
+        let (Some(old), Some(rules)) = (old, &self.rules) else {
+            return verdict;
+        };
+        if verdict == Verdict::Stored
+            || !corrects_date(old, put.record, rules, self.totals.now(), put.latest_clock)
+        {
+            return verdict;
+        }
+
+        // The postdated pair may hide a permanent version.
+        let expiry = old.expiry();
+        if expiry == UnixTime::NEVER && put.record.expiry() < expiry && put.expected.is_some() {
+            return Verdict::Outlived { expiry };
+        }
+        Verdict::Stored
     }
 
     /// Removes a record unless it is leased or retained, or another version than the version with
@@ -913,22 +941,11 @@ fn unindex(table: Table, time: UnixTime, slot: &Slot) -> Change {
     }
 }
 
-/// Whether a write of this node takes the place of a record that the same key has signed while the
-/// clock was ahead, and that would otherwise block its slot until that time.
-fn corrects_date(old: &RawRecord, put: Put<'_>, now: UnixTime) -> bool {
-    // If both records are postdated, it is the time of the store that is behind.
-    if !old.is_postdated(now) || put.record.is_postdated(now) {
-        return false;
-    }
-
-    let is_successor = match put.origin {
-        Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN) => {
-            put.record.kind() != Kind::Signed || version_order(put.record, old).is_ge()
-        }
-        Origin::Republished { .. } => version_order(put.record, old).is_eq(),
-        Origin::Peer(_) => false,
-    };
-    is_successor && old.author() == put.record.author()
+/// Whether a pair ends the lease of the stored pair. A redated pair takes over the lease of its
+/// postdated version, and passes it back to the earlier version of the same writer.
+fn ends_lease(old: &RawRecord, new: &RawRecord) -> bool {
+    let is_redated = old.version() == REDATED_VERSION || new.version() == REDATED_VERSION;
+    version_order(old, new).is_ne() && !(is_redated && old.author() == new.author())
 }
 
 #[cfg(test)]

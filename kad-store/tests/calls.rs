@@ -171,6 +171,7 @@ fn ttl_extension_rescheduling_expiry_and_removal_neither_read_nor_write_a_value(
         record: &leased.with_expiry(later),
         expected: None,
         origin: Origin::Republished { due: later },
+        latest_clock: UnixTime::NEVER,
     };
     assert_eq!(observed.put(republished).unwrap(), Verdict::Stored);
     observed.flush().unwrap();

@@ -403,6 +403,7 @@ fn compare(
                     record: record(index),
                     expected: *expected,
                     origin: *origin,
+                    latest_clock: UnixTime::NEVER,
                 };
                 assert_eq!(store.put(put).unwrap(), model.put(put), "{operation:?}");
             }

@@ -343,7 +343,7 @@ fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
         | (StoreOp::List { .. }, StoreReply::Listed(_))
         | (StoreOp::Due(_), StoreReply::Due(_))
         | (StoreOp::Missing { .. }, StoreReply::Missing(_))
-        | (StoreOp::Fetch { .. }, StoreReply::Fetched { .. })
+        | (StoreOp::Fetch { .. } | StoreOp::Redate { .. }, StoreReply::Fetched { .. })
         | (StoreOp::Expire { .. }, StoreReply::Expired { .. }) => true,
         _ => false,
     }

@@ -88,6 +88,16 @@ pub enum StoreOp {
         entries: Vec<StoreEntry>,
         /// Where they come from.
         origin: Origin,
+        /// The clock that is furthest ahead among this node and its contacts, for
+        /// [`corrects_date`](crate::record::corrects_date). It is [`UnixTime::NEVER`] if the clock
+        /// of an absent node matters.
+        latest_clock: UnixTime,
+    },
+    /// Read records and [`redate`](crate::record::redate) them. The store does not change. The reply is
+    /// [`StoreReply::Fetched`](crate::StoreReply::Fetched), with only the records that have got a new date.
+    Redate {
+        /// At most [`MAX_RECORDS`](crate::protocol::MAX_RECORDS) slots.
+        slots: Vec<Slot>,
     },
     /// Extend the TTLs of immutable values. The reply is
     /// [`StoreReply::Put`](crate::StoreReply::Put), with
@@ -186,7 +196,7 @@ pub enum Check {
 pub enum Origin {
     /// A peer has sent, offered or served the records; [`Source::UNKNOWN`] if this node stores them
     /// without a lease. A leased slot stays leased, and its due time is not postponed. Only the
-    /// lease of a key-value pair ends, if the new version has another writer.
+    /// lease of a key-value pair ends, with any other version.
     Peer(Source),
     /// This node leases the records.
     Lease {

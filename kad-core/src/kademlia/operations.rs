@@ -62,7 +62,7 @@ enum Phase {
     /// It waits for the join, or for earlier puts of its slot.
     Waiting,
     Running,
-    /// A running put waits for the clock of a contact.
+    /// It runs, and waits for the clock of a contact.
     AwaitingClock,
 }
 
@@ -100,7 +100,7 @@ impl<A: Address> Operations<A> {
         self.running.contains_key(&id) || self.batches.contains_key(&id)
     }
 
-    /// Continues the puts that wait for the clock of a contact.
+    /// Continues the operations that wait for the clock of a contact.
     pub(super) fn on_clock_read(&mut self) {
         for (&id, operation) in &mut self.running {
             if operation.phase == Phase::AwaitingClock {
@@ -295,16 +295,16 @@ impl<A: Address> Kademlia<A> {
                 Step::Do(action) => action,
                 Step::Done(result) => return self.end_put(id, result),
             },
-            Machine::Get(get) => match get.advance(reply, &mut cx) {
-                Step::Do(action) => action,
-                Step::Done(result) => {
-                    let result = result.and_then(|found| get.conclude(found, &cx));
-                    if let Some(record) = cx.restore {
-                        self.restore_version(record);
-                    }
-                    return self.end_get(id, result);
+            Machine::Get(get) => {
+                let step = get.advance_for_application(reply, &mut cx);
+                if let Some(record) = cx.restore {
+                    self.restore_version(record);
                 }
-            },
+                match step {
+                    Step::Do(action) => action,
+                    Step::Done(result) => return self.end_get(id, result),
+                }
+            }
         };
 
         match (
@@ -322,8 +322,8 @@ impl<A: Address> Kademlia<A> {
             Action::Send(write) => self.start_write(id, write),
             Action::Store(op) => self.ask_store(Purpose::Operation(id), op),
             Action::ReadClocks => {
-                if let Some(put) = self.operations.running.get_mut(&id) {
-                    put.phase = Phase::AwaitingClock;
+                if let Some(operation) = self.operations.running.get_mut(&id) {
+                    operation.phase = Phase::AwaitingClock;
                 }
                 self.read_clocks();
             }

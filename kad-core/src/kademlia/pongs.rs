@@ -109,6 +109,14 @@ impl<A: Address> Kademlia<A> {
     /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn
     /// their clocks if too few are known.
     pub(super) fn check_clock(&mut self) {
+        // The clocks of the contacts may have been corrected together with this node's clock.
+        if self
+            .clocks
+            .may_be_behind(self.now, self.config.network_kind)
+        {
+            self.read_clocks();
+        }
+
         let needs_all = Clocks::needs_all(self.table.len());
         let due = self.clocks.take_pings();
         let count = if needs_all { self.table.len() } else { due };

@@ -334,7 +334,7 @@ impl<A: Address> Kademlia<A> {
                     } else {
                         Origin::Republished { due }
                     };
-                    self.ask_store(Purpose::Query(handle), StoreOp::Put { entries, origin });
+                    self.put_records(Purpose::Query(handle), entries, origin);
                 }
                 QueryAction::Reschedule { values, when } => {
                     let due =

@@ -9,11 +9,14 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
+use super::store::Purpose;
 use super::voters::Records;
+use crate::limits::source::Source;
+use crate::protocol::message::{MAX_RECORDS, StoreEntry};
 use crate::query::outcome::{Repaired, ReplicaCensus};
 use crate::query::{Query, Task};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner, holders};
-use crate::{Address, Duration, Event, NetworkKind, Stats};
+use crate::{Address, Duration, Event, NetworkKind, Stats, StoreOp, StoreReply};
 
 /// In an open network, each half of a repair ends after this time, and a fetch continues with other
 /// peers. Peers that send one useless record every few seconds could otherwise keep this node from
@@ -194,6 +197,16 @@ impl<A: Address> Kademlia<A> {
             self.refetch_outdated();
         }
 
+        if !self
+            .clocks
+            .may_be_behind(self.now, self.config.network_kind)
+        {
+            for slots in task.postdated.chunks(MAX_RECORDS) {
+                let slots = slots.to_vec();
+                self.ask_store(Purpose::Redate, StoreOp::Redate { slots });
+            }
+        }
+
         let census = task.replicas();
         match task.goal() {
             CensusGoal::Restore => {
@@ -206,6 +219,21 @@ impl<A: Address> Kademlia<A> {
             }
             CensusGoal::Count | CensusGoal::CountLeases => {}
         }
+    }
+
+    pub(super) fn store_redated(&mut self, reply: StoreReply) {
+        if let StoreReply::Fetched { records, .. } = reply
+            && !records.is_empty()
+        {
+            let entries = records.into_iter().map(StoreEntry::from).collect();
+            self.put_others(Purpose::Redated, entries, Source::UNKNOWN);
+        }
+    }
+
+    /// Starts a repair with a census, which finds postdated records and spreads redated records.
+    pub(super) fn repair_dates(&mut self) {
+        self.replication.request_census();
+        self.repair_after(ARRIVAL_DELAY);
     }
 
     fn end_repair(&mut self, census: Option<ReplicaCensus>, has_counted_all: bool) {

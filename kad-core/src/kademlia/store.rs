@@ -41,6 +41,10 @@ pub(super) enum Purpose<A> {
     Scan,
     /// Writing the newest version that a read has found.
     Refetched,
+    /// Signing postdated records again.
+    Redate,
+    /// Writing them with their new dates.
+    Redated,
     /// Removing expired records.
     Expire,
 }
@@ -106,8 +110,34 @@ impl<A: Address> Kademlia<A> {
             self.set_maintenance_timer();
         }
 
-        let origin = Origin::Peer(source);
-        self.ask_store(purpose, StoreOp::Put { entries, origin });
+        self.put_records(purpose, entries, Origin::Peer(source));
+    }
+
+    pub(super) fn put_records(
+        &mut self,
+        purpose: Purpose<A>,
+        entries: Vec<StoreEntry>,
+        origin: Origin,
+    ) {
+        // An absent node may have the right clock, and would bring back an old version of a pair or of a
+        // signed record if a smaller version replaced the newest version here.
+        let mut records = entries.iter().flat_map(|entry| &entry.record);
+        let needs_all_clocks = !matches!(purpose, Purpose::Redated)
+            && records.any(|record| record.kind().has_one_version());
+        let latest_clock =
+            if needs_all_clocks && (self.is_cut_off() || self.absent_nodes().next().is_some()) {
+                UnixTime::NEVER
+            } else {
+                self.clocks.latest(self.now, self.config.network_kind)
+            };
+        self.ask_store(
+            purpose,
+            StoreOp::Put {
+                entries,
+                origin,
+                latest_clock,
+            },
+        );
     }
 
     pub(super) fn on_store_reply(&mut self, handle: Handle, reply: StoreReply) {
@@ -128,8 +158,10 @@ impl<A: Address> Kademlia<A> {
             Purpose::Operation(id) => self.operations.replies.push_back((id, Reply::Store(reply))),
             Purpose::Scan => self.on_scanned(reply.into_due()),
             Purpose::Refetched => self.continue_scan(reply.has_stored()),
+            Purpose::Redate => self.store_redated(reply),
+            Purpose::Redated if reply.has_stored() => self.repair_dates(),
             Purpose::Expire if matches!(reply, StoreReply::Expired { more: true }) => self.expire(),
-            Purpose::Expire => {}
+            Purpose::Redated | Purpose::Expire => {}
         }
     }
 

@@ -62,7 +62,7 @@ impl<A: Address> Kademlia<A> {
         self.count_storing_nodes().saturating_sub(present)
     }
 
-    fn absent_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
+    pub(super) fn absent_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
         let all = self.storing_nodes().iter();
         all.filter(|node| !self.is_answering(node.contact.id))
     }

@@ -3,12 +3,16 @@
 //! Holders change, so a quorum may have an older version than an earlier quorum. A read therefore
 //! compares its result with the newest version that this node has seen, and never goes back.
 
+use alloc::boxed::Box;
+
 use super::{Action, Context, Reply, Step};
+use crate::clocks::Agreement;
 use crate::driver::input::Approval;
 use crate::driver::output::Check;
 use crate::query::outcome::Found;
+use crate::quorum::Reason;
 use crate::record::Slot;
-use crate::{Key, Kind, QueryError, Read, Record, StoreOp, StoreReply};
+use crate::{Key, Kind, NetworkKind, QueryError, Read, Record, StoreOp, StoreReply, UnixTime};
 
 /// The fields of [`Command::Get`](crate::Command::Get).
 #[derive(Debug, Clone, Copy)]
@@ -25,6 +29,8 @@ pub(crate) struct Get<A> {
     pub(crate) search: Search,
     /// The result of the query and a newer cached version, while the driver checks that version.
     checking: Option<(Found<A>, Record)>,
+    /// A pair that has ended by this node's clock, while the clocks of peers are read.
+    ended: Option<Box<Found<A>>>,
 }
 
 type GetStep<A> = Step<Result<Found<A>, QueryError>>;
@@ -34,6 +40,7 @@ impl<A> Get<A> {
         Self {
             search,
             checking: None,
+            ended: None,
         }
     }
 
@@ -63,6 +70,11 @@ impl<A> Get<A> {
             .versions
             .newest(Slot::new(key, kind), held.cloned(), cx.now.unix)
         {
+            // A cluster may have dropped the tombstone that has replaced the cached version.
+            Some(cached) if held.is_none() && is_pair_of_cluster(&cached, cx) => {
+                cx.versions.forget(cached.slot());
+                Step::Done(Ok(found))
+            }
             // The driver may no longer accept a version that it has accepted before.
             Some(cached) if Some(&cached) != held => {
                 self.checking = Some((found, cached.clone()));
@@ -99,31 +111,61 @@ impl<A> Get<A> {
         Ok(found)
     }
 
-    /// The result for the application. Without a quorum, neither an empty result nor a deletion
-    /// shows that the key has no value.
-    pub(crate) fn conclude(
-        &self,
-        found: Found<A>,
-        cx: &Context<'_>,
-    ) -> Result<Found<A>, QueryError> {
-        // Holders keep a pair after its end, so only their clocks show that it has not ended yet.
-        let now = cx.now.unix;
-        let ends_only_here = |record: &Record| {
-            let peers_time = || cx.clocks.time_of_peers(cx.now, cx.contacts);
-            record.kind() == Kind::KeyValue && !record.is_live(now) && record.is_live(peers_time())
+    /// Like [`advance`](Self::advance), with the result for the application.
+    pub(crate) fn advance_for_application(
+        &mut self,
+        reply: Reply<A>,
+        cx: &mut Context<'_>,
+    ) -> GetStep<A> {
+        let has_asked = self.ended.is_some();
+        let found = match self.ended.take() {
+            Some(found) => *found,
+            None => match self.advance(reply, cx) {
+                Step::Done(Ok(found)) => found,
+                step => return step,
+            },
         };
-        if found.records.iter().any(ends_only_here) {
-            return Err(QueryError::WrongClock);
-        }
 
+        // Holders keep a pair after its end, so only their clocks confirm that it has ended.
+        if let Some(pair) = found.records.first()
+            && pair.kind() == Kind::KeyValue
+            && !pair.is_tombstone()
+            && !pair.is_live(cx.now.unix)
+            && cx.contacts > 0
+        {
+            match cx.clocks.agreement(cx.now, |time| !pair.is_live(time)) {
+                Agreement::Agreed => {}
+                Agreement::Unknown if has_asked => {}
+                Agreement::Disagreed if has_asked => {
+                    return Step::Done(Err(QueryError::WrongClock));
+                }
+                _ => {
+                    self.ended = Some(Box::new(found));
+                    return Step::Do(Action::ReadClocks);
+                }
+            }
+        }
+        Step::Done(self.conclude(found, cx.now.unix))
+    }
+
+    /// Without a quorum, neither an empty result nor a deletion shows that the key has no value.
+    /// If answers were discarded for their dates, the result is known to be outdated.
+    fn conclude(&self, found: Found<A>, now: UnixTime) -> Result<Found<A>, QueryError> {
         let has_found = match (self.search.read, self.search.kind) {
             (Read::CountReplicas, _) => !found.holders.is_empty(),
             (_, Kind::Immutable) => !found.records.is_empty(),
             _ => found.records.iter().any(|record| record.is_live(now)),
         };
         match found.shortfall {
-            Some(shortfall) if !has_found => Err(QueryError::QuorumNotMet(shortfall)),
+            Some(shortfall) if !has_found || shortfall.is_caused_by(Reason::Clock) => {
+                Err(QueryError::QuorumNotMet(shortfall))
+            }
             _ => Ok(found),
         }
     }
+}
+
+fn is_pair_of_cluster(record: &Record, cx: &Context<'_>) -> bool {
+    let is_in_cluster = cx.config.network_kind == NetworkKind::Cluster;
+    record.kind() == Kind::KeyValue && (is_in_cluster || record.expiry() == UnixTime::NEVER)
 }

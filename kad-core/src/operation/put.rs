@@ -27,7 +27,7 @@ use crate::driver::input::Approval;
 use crate::driver::output::Check;
 use crate::limits::source::Source;
 use crate::query::outcome::{Found, Stored, Written};
-use crate::quorum::{Reason, Wait, majority};
+use crate::quorum::{Reason, Shortfall, Wait, majority};
 use crate::record::{
     CLOCK_TOLERANCE, MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, Slot, is_republishable,
     next_version_number, precedence,
@@ -69,6 +69,8 @@ pub(crate) struct Put<A> {
     ttl: Duration,
     /// Whether this is the put of a pair, and its holders are taken to accept permanent versions.
     is_in_cluster: bool,
+    /// Whether holders have refused a version that never expires.
+    is_permanence_refused: bool,
     writer: Writer,
     /// The readings of the wall clock and of the monotonic clock at the start.
     started: (Duration, Instant),
@@ -182,6 +184,7 @@ impl<A: Address> Put<A> {
             ttl,
             writer,
             is_in_cluster: false,
+            is_permanence_refused: false,
             started: (clock, now.monotonic),
             record,
             previous: None,
@@ -327,10 +330,9 @@ impl<A: Address> Put<A> {
             Step::Do(action) => return Ok(self.wait(State::Reading(get), action)),
             Step::Done(result) => result,
         };
-        self.previous = self.predecessor(result)?;
+        self.previous = self.predecessor(result, cx)?;
 
-        // This node has written such a pair on its own while its clock was ahead. No valid version
-        // can outbid it, so its store gives it up for the new version.
+        // No valid version can outbid a postdated pair, so its holders give it up for the new version.
         self.previous.take_if(|previous| {
             previous.kind() == Kind::KeyValue && previous.is_postdated(cx.now.unix)
         });
@@ -367,12 +369,21 @@ impl<A: Address> Put<A> {
     fn predecessor(
         &self,
         read: Result<Found<A>, QueryError>,
+        cx: &Context<'_>,
     ) -> Result<Option<Record>, QueryError> {
+        // If the clocks agree, then the holders have a postdated version, which a write replaces.
+        let may_replace = |shortfall: Shortfall| {
+            shortfall.is_caused_by(Reason::Clock)
+                && self.options.expected.is_none()
+                && !cx.clocks.may_be_behind(cx.now, cx.config.network_kind)
+        };
         match read {
             Ok(Found {
                 shortfall: Some(shortfall),
                 ..
-            }) if self.options.quorum.is_none() => Err(QueryError::QuorumNotMet(shortfall)),
+            }) if self.options.quorum.is_none() && !may_replace(shortfall) => {
+                Err(QueryError::QuorumNotMet(shortfall))
+            }
             Ok(mut found) => Ok(found.records.pop()),
             // Holders report the postponed version if it is newer.
             Err(QueryError::Undecided) if self.options.expected.is_none() => Ok(None),
@@ -409,7 +420,7 @@ impl<A: Address> Put<A> {
             UnixTime::NEVER
         } else if self.is_in_cluster {
             met
-        } else if met == UnixTime::NEVER {
+        } else if met == UnixTime::NEVER && self.is_permanence_refused {
             longest
         } else {
             met.max(longest)
@@ -492,12 +503,14 @@ impl<A: Address> Put<A> {
 
         let refusal = Verdict::Refused(RecordError::NotACluster);
         let is_permanence_refused = stored.refusals().any(|verdict| verdict == refusal);
-        if self.is_in_cluster
+        if self.record.expiry() == UnixTime::NEVER
+            && matches!(self.draft, Draft::Pair { .. })
             && is_permanence_refused
             && !stored.is_contested
             && self.check_quorum(&stored).is_err()
         {
             self.is_in_cluster = false;
+            self.is_permanence_refused = true;
             return self.read_and_retry(cx);
         }
 
@@ -570,7 +583,7 @@ impl<A: Address> Put<A> {
             Some(Verdict::Stale { current } | Verdict::Conflict { current }) => {
                 return self.outbid(current, cx.now);
             }
-            Some(Verdict::Outlived { expiry }) => return self.outlive(expiry, cx),
+            Some(Verdict::Outlived { expiry }) => return self.outlive(expiry, cx.now),
             Some(Verdict::Full | Verdict::KeyFull) => {
                 // A pair is sent only after its lease is stored.
                 self.attempts -= usize::from(self.sets_pair());
@@ -584,7 +597,7 @@ impl<A: Address> Put<A> {
         if self.is_in_cluster
             && let Some(expiry) = stored.refusals().filter_map(later_expiry).max()
         {
-            return self.outlive(expiry, cx);
+            return self.outlive(expiry, cx.now);
         }
 
         // A report has ended the wait for W acknowledgements, so the put has to wait for them now.
@@ -606,12 +619,12 @@ impl<A: Address> Put<A> {
         match (reason.filter(|_| has_versions), reported_version(&stored)) {
             (Some(Reason::NewerVersion), Some(current)) => self.outbid(current, cx.now),
             (Some(Reason::NewerVersion), None) if let Some(expiry) = reported_expiry(&stored) => {
-                self.outlive(expiry, cx)
+                self.outlive(expiry, cx.now)
             }
             (Some(Reason::Clock), _) if may_retry && is_ahead => Ok(self.pause()),
             // A short TTL has ended on the way, and the version still has to replace its predecessor.
             (Some(Reason::Clock), _) if may_retry && self.record.expiry() < soon => {
-                self.outlive(soon, cx)
+                self.outlive(soon, cx.now)
             }
             (Some(Reason::RateLimited), _) if may_retry => Ok(self.pause()),
             (Some(Reason::RateLimited), _) => Err(PutErrorKind::RateLimited),
@@ -632,14 +645,9 @@ impl<A: Address> Put<A> {
     }
 
     /// Sends a version that lasts as long as an earlier version.
-    fn outlive(&mut self, expiry: UnixTime, cx: &mut Context<'_>) -> Next<A> {
-        // The holders are, or once were, part of a cluster.
-        if expiry == UnixTime::NEVER && self.is_blind && !self.is_in_cluster {
-            return self.read_and_retry(cx);
-        }
-
+    fn outlive(&mut self, expiry: UnixTime, now: Now) -> Next<A> {
         self.outlives = self.outlives.max(expiry);
-        self.outbid(self.record.version(), cx.now)
+        self.outbid(self.record.version(), now)
     }
 
     /// Sends a version after `current`, if the last write wins for this kind of record.

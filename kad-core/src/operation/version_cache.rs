@@ -65,6 +65,16 @@ impl VersionCache {
         }
     }
 
+    /// Forgets the versions from the future, which a read would restore once their time has come.
+    pub(crate) fn forget_postdated(&mut self, now: UnixTime) {
+        let postdated = self
+            .records
+            .extract_if(.., |_, entry| entry.record.is_postdated(now));
+        self.bytes -= postdated
+            .map(|(_, entry)| entry.record.as_bytes().len())
+            .sum::<usize>();
+    }
+
     /// Whether the newest version may be stored again now. The limit matters if holders refuse it
     /// at each read.
     pub(crate) fn try_start_repair(&mut self, slot: Slot, now: Instant) -> bool {

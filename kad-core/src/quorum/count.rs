@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use super::{Cause, majority};
+use super::{Cause, Reason, majority};
 
 /// The replicas that a write has made of one record, and why others are missing.
 ///
@@ -174,6 +174,12 @@ pub struct Shortfall {
     /// The most frequent cause; `None` if no node has failed or refused, as when the caller asks
     /// for more replicas than the network has.
     pub cause: Option<Cause>,
+}
+
+impl Shortfall {
+    pub(crate) fn is_caused_by(&self, reason: Reason) -> bool {
+        self.cause.is_some_and(|cause| cause.reason == reason)
+    }
 }
 
 impl fmt::Display for Shortfall {

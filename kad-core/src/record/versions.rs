@@ -1,6 +1,7 @@
 //! The choice of the next version of a record, and the republication of leased records.
 
 use super::layout::SignedFields;
+use super::postdated::{REDATED_VERSION, has_future_version};
 use super::{
     KeyValueVersion, Kind, MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, RawRecord, Record, RecordError,
     Rules, SignedVersion, precedence,
@@ -101,9 +102,8 @@ pub fn reissue(
         let record_type = rules.types.get(id).ok()?;
         let value = record_type.republish(record.name(), record.as_raw().value(), now)?;
         let republished = Record::typed(id, record.name(), &value, rules, now).ok()?;
-        let is_newer =
-            republished.subkey() == record.subkey() && precedence(&republished, record).is_gt();
-        return is_newer.then_some(republished);
+        let is_newer = precedence(&republished, record).is_gt() || rules.is_postdated(record, now);
+        return (is_newer && republished.subkey() == record.subkey()).then_some(republished);
     }
     let author = record.author().filter(|_| !record.is_tombstone())?;
     let signer = signers.iter().find(|signer| signer.public() == author)?;
@@ -158,6 +158,58 @@ pub fn sign_again(
     rules: &Rules,
     now: UnixTime,
 ) -> Result<Record, RecordError> {
+    sign_as(
+        record,
+        version_when_signed_again(record, now),
+        signer,
+        ttl,
+        rules,
+        now,
+    )
+}
+
+/// Signs a postdated record again with the present time and its original TTL, so that peers accept
+/// it. Returns `None` if the record is not postdated, or if none of the `signers` is its author.
+#[must_use]
+pub fn redate(
+    record: &RawRecord,
+    signers: &[Keypair],
+    rules: &Rules,
+    now: UnixTime,
+) -> Option<Record> {
+    let author = record.author().filter(|_| record.is_postdated(now))?;
+    let signer = signers.iter().find(|signer| signer.public() == author)?;
+    let ttl = match record.end() {
+        UnixTime::NEVER => Duration::MAX,
+        end => Duration::from_secs(end.secs_since(record.issued()?)),
+    };
+    let version = match record.kind() {
+        Kind::KeyValue if has_future_version(record, now) => REDATED_VERSION,
+        _ => version_when_signed_again(record, now),
+    };
+    sign_as(record, version, signer, ttl, rules, now).ok()
+}
+
+/// The version of a record, unless it is a postdated announcement, which the next announcement of
+/// its provider could not outbid.
+fn version_when_signed_again(record: &RawRecord, now: UnixTime) -> u64 {
+    if record.kind() == Kind::Provider
+        && record.is_postdated(now)
+        && has_future_version(record, now)
+    {
+        return next_version_number(0, now.since_epoch());
+    }
+    record.version()
+}
+
+fn sign_as(
+    record: &RawRecord,
+    version: u64,
+    signer: &Keypair,
+    ttl: Duration,
+    rules: &Rules,
+    now: UnixTime,
+) -> Result<Record, RecordError> {
     let end = now + ttl;
     let (key, expiry) = match record.kind() {
         Kind::Signed => (super::signed_key(signer.node_id(), record.name()), end),
@@ -178,7 +230,7 @@ pub fn sign_again(
     let fields = SignedFields {
         kind: record.kind(),
         name: record.name(),
-        version: record.version(),
+        version,
         issued: now,
         expiry,
         end,

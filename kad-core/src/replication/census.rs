@@ -46,6 +46,9 @@ const MAX_EXTRA_BITS: u8 = 4;
 /// Outdated pairs that one census reports, 1 MiB. The next census finds the rest.
 const MAX_OUTDATED: usize = 16_384;
 
+/// Postdated records that one census reports. They are read together: at most 32 MiB.
+const MAX_POSTDATED: usize = 512;
+
 /// What a census is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CensusGoal {
@@ -99,6 +102,8 @@ pub(crate) struct Census<A> {
     census: ReplicaCensus,
     /// Local pairs of which the holders have a newer version.
     pub(crate) outdated: Vec<Slot>,
+    /// Records of this node that no peer holds, and that a peer has refused as from the future.
+    pub(crate) postdated: Vec<Slot>,
 }
 
 #[derive(Debug)]
@@ -138,6 +143,7 @@ impl<A: Address> Census<A> {
             state: State::Idle,
             census: ReplicaCensus::default(),
             outdated: Vec::new(),
+            postdated: Vec::new(),
         }
     }
 
@@ -332,6 +338,9 @@ impl<A: Address> Census<A> {
         }
         let capacity = MAX_OUTDATED - self.outdated.len();
         self.outdated.extend(listing.outdated.iter().take(capacity));
+        let capacity = MAX_POSTDATED - self.postdated.len();
+        self.postdated
+            .extend(listing.postdated(&self.policy).take(capacity));
 
         if listing.has_sent() {
             self.batch = 1;

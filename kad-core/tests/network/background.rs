@@ -30,6 +30,7 @@ fn lease_due(world: &mut Simulation, node: u32, records: &[Record]) {
     let op = StoreOp::Put {
         entries: records.iter().cloned().map(Into::into).collect(),
         origin: Origin::Lease { due: now },
+        latest_clock: kad_core::UnixTime::NEVER,
     };
     let reply = world.nodes[node as usize].store.carry_out(op, now);
     assert!(matches!(reply, StoreReply::Put(_)));
@@ -118,6 +119,7 @@ fn a_store_that_refuses_all_writes_is_scanned_for_due_records_once_a_minute() {
             } else {
                 Origin::Peer(Source::UNKNOWN)
             },
+            latest_clock: kad_core::UnixTime::NEVER,
         };
         world.nodes[5].store.carry_out(op, due);
     }

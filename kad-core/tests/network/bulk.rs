@@ -371,6 +371,7 @@ fn republishing_reaches_all_holders_despite_an_outdated_network_size() {
     let op = StoreOp::Put {
         entries: records.iter().cloned().map(Into::into).collect(),
         origin: Origin::Lease { due: now },
+        latest_clock: kad_core::UnixTime::NEVER,
     };
     world.nodes[early].store.carry_out(op, now);
     // Due records are checked once a minute, and apparent Sybil clusters need some more lookups
@@ -523,6 +524,7 @@ fn a_node_that_republishes_many_older_versions_catches_up_with_a_few_at_a_time()
             } else {
                 Origin::Peer(Source::UNKNOWN)
             },
+            latest_clock: kad_core::UnixTime::NEVER,
         };
         world.nodes[node].store.carry_out(op, now);
     }

@@ -261,6 +261,7 @@ fn a_node_that_starts_without_a_network_and_years_ahead_removes_no_record() {
     let op = StoreOp::Put {
         entries: vec![record.clone().into()],
         origin: Origin::Peer(Source::UNKNOWN),
+        latest_clock: kad_core::UnixTime::NEVER,
     };
     world.nodes[node as usize].store.carry_out(op, now);
     world.run_for(duration);

@@ -183,6 +183,7 @@ fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
         let op = StoreOp::Put {
             entries: vec![announcement(number, &file, now).into()],
             origin: Origin::Peer(Source::UNKNOWN),
+            latest_clock: UnixTime::NEVER,
         };
         holder.store.carry_out(op, now);
     }
@@ -279,6 +280,7 @@ fn a_read_repairs_holders_of_an_older_version() {
     let op = kad_core::StoreOp::Put {
         entries: vec![entry],
         origin: Origin::Peer(Source::UNKNOWN),
+        latest_clock: UnixTime::NEVER,
     };
     world.nodes[near[0] as usize].store.carry_out(op, now);
     let reader = *world.closest(key).last().expect("sixty nodes");

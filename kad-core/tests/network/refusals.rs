@@ -295,6 +295,7 @@ fn records_from_repair_are_not_rate_limited() {
     let put = StoreOp::Put {
         entries: vec![new.clone().into()],
         origin: Origin::Peer(Source::UNKNOWN),
+        latest_clock: kad_core::UnixTime::NEVER,
     };
     world.nodes[0].store.carry_out(put, now);
     world.repair(1);

@@ -53,6 +53,7 @@ pub(crate) fn insert_directly(world: &mut Simulation, node: u32, record: &Record
     let op = StoreOp::Put {
         entries: vec![entry],
         origin: Origin::Peer(Source::UNKNOWN),
+        latest_clock: kad_core::UnixTime::NEVER,
     };
     world.nodes[node as usize].store.carry_out(op, now);
 }

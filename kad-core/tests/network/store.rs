@@ -99,6 +99,7 @@ impl TestStore {
             StoreOp::Put {
                 entries,
                 origin: Origin::Peer(_),
+                ..
             } => {
                 for entry in entries {
                     if let Ok(record) = &entry.record

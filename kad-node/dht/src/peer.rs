@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use kad_core::{Contact, ErrorChain, NodeId};
-use kad_net::quic::NodeAddress;
+use kad_net::quic::{NodeAddress, QuicError};
 use kad_net::{Transport, TransportError as _, WireAddress as _};
 use tokio::time::timeout;
 
@@ -215,9 +215,15 @@ pub(crate) async fn identify(
     let sockets = peer.resolve().await?;
     let address =
         NodeAddress::new(&sockets).ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
-    let contact = identify_at(transport, &address)
-        .await
-        .map_err(|kind| peer.error(kind))?;
+    let contact = match identify_at(transport, &address).await {
+        // Any further address of the name may belong to another node.
+        Err(PeerErrorKind::Transport(error))
+            if sockets.len() == 1 && error.downcast_ref() == Some(&QuicError::SelfDial) =>
+        {
+            transport.local().clone()
+        }
+        result => result.map_err(|kind| peer.error(kind))?,
+    };
     if peer.id.is_some_and(|id| id != contact.id) {
         return Err(peer.error(PeerErrorKind::OtherNode(contact.id)));
     }

@@ -154,6 +154,7 @@ impl Storage {
         &self,
         entries: Vec<StoreEntry>,
         origin: Origin,
+        latest_clock: UnixTime,
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
         let records = entries
@@ -166,7 +167,7 @@ impl Storage {
             return false;
         };
         let reads = Prefetch::for_puts(&entries, origin);
-        let put = move |writer: &mut Writer| Ok(writer.put(entries, origin));
+        let put = move |writer: &mut Writer| Ok(writer.put(entries, origin, latest_clock));
         let done = move |reply| {
             drop(permit);
             done(reply);

@@ -191,7 +191,7 @@ impl From<NodeError> for Problem {
                             && cause.is_unanimous
                     });
                 let attainable = shortfall.received.max(usize::from(skips_local));
-                if attainable > 0 && !reads_file {
+                if attainable > 0 && !reads_file && reason != Some(Reason::Clock) {
                     hint = format!("{hint}; or accept fewer nodes with --quorum {attainable}");
                 }
 
@@ -228,6 +228,10 @@ impl From<PairsError> for Problem {
             PairsError::Unanswered { .. } => {
                 Self::new(Code::QuorumNotMet, error).with_hint(remedy(Reason::Unreachable))
             }
+            PairsError::NotRepaired { .. } => Self::new(Code::Conflict, error)
+                .with_hint("try again when the nodes that were away are healthy; a repair runs at least once an hour"),
+            PairsError::UnknownNetworkKind => Self::new(Code::QuorumNotMet, error)
+                .with_hint("check that the bootstrap nodes are running, or give --network-kind"),
             PairsError::NotACluster => Self::new(Code::Conflict, error)
                 .with_hint("outside a cluster, a tombstone expires after the maximum TTL"),
             _ => Self::new(Code::Internal, error),
@@ -489,7 +493,7 @@ const fn remedy(reason: Reason) -> &'static str {
         Reason::NotAdmitted => {
             "ask the operators of the peers about their bans and their rule for peers"
         }
-        Reason::Clock => "check this machine's clock",
+        Reason::Clock => "check the clocks of this machine and of its peers with 'kad-node status'",
         Reason::NotACluster => "start all storing nodes with the same --network-kind",
         Reason::TtlTooLong => "give a shorter --ttl",
         Reason::Denied | Reason::Invalid => {

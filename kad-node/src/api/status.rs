@@ -174,7 +174,7 @@ fn space_warning(storage: &StorageStats) -> Option<String> {
 /// The warning for records whose missing replicas no node accepts.
 pub(super) fn short_of_space_warning(records: u64) -> Option<String> {
     let noun = if records == 1 { "record" } else { "records" };
-    let remedy = "raise --max-storage on the full nodes, or add a node";
+    let remedy = "raise --max-storage on the full nodes, or add a node; if no node is full, check their clocks";
     (records > 0).then(|| {
         format!(
             "nodes are full or refuse records, so there are fewer replicas than the replication factor for {records} \

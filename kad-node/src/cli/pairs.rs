@@ -89,7 +89,9 @@ async fn print_lines(
     let response = client.get(path).query(&query).send().await?;
     let covers_cluster = read_header(&response, SCOPE_HEADER, |scope| Some(scope == "cluster"))?;
     if !covers_cluster {
-        warn("this is not a cluster, so the output has only the pairs on this node");
+        warn(
+            "this is not a cluster, so the output has only the pairs on this node, and a pair that another node republishes expires with its current lease",
+        );
     }
 
     let broken_off = |_| {

@@ -1,5 +1,6 @@
 //! Permanent pairs, `ls`, `admin export`, `admin import` and `admin drop-tombstones`.
 
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use crate::command::process::{Daemon, feed, kad_node, path, run};
@@ -69,4 +70,26 @@ fn a_standalone_node_keeps_its_permanent_pairs_when_it_becomes_a_member() {
         node.run(&["admin", "export"]).text(),
         "{\"key\":\"city\",\"value\":\"Paris\"}\n"
     );
+}
+
+#[test]
+fn a_node_whose_only_bootstrap_node_is_itself_is_alone() {
+    let root = tempfile::tempdir().unwrap();
+    let address = UdpSocket::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .to_string();
+    let data = root.path().join("node");
+    let node = Daemon::spawn(kad_node().args([
+        "run",
+        "--data",
+        path(&data),
+        "--listen",
+        &address,
+        "--bootstrap",
+        &address,
+    ]));
+    node.run(&["put", "city", "Paris", "--quiet"]).text();
+    assert_eq!(node.run(&["get", "city"]).bytes(), b"Paris");
 }

@@ -7,8 +7,9 @@ use kad_node::{
     topic_key,
 };
 
+use super::permanence::cluster;
 use super::quorums::start;
-use crate::support::{HOUR, MINUTE, value_of};
+use crate::support::{DAY, HOUR, MINUTE, pass, repair, value_of};
 
 const YEAR: i64 = 365 * 86_400;
 
@@ -61,8 +62,8 @@ async fn held_values(node: &Node) -> Vec<kad_node::Bytes> {
 }
 
 #[track_caller]
-fn assert_names_clock<T: std::fmt::Debug>(result: Result<T, NodeError>) {
-    let error = result.unwrap_err().to_string();
+fn assert_names_clock<T: std::fmt::Debug>(result: Result<T, impl std::error::Error + 'static>) {
+    let error = kad_core::ErrorChain(&result.unwrap_err()).to_string();
     assert!(error.contains("clock"), "{error}");
 }
 
@@ -107,6 +108,35 @@ fn a_writer_with_a_wrong_clock_writes_nothing_and_republishes_once_it_is_correct
 }
 
 #[test]
+fn leases_survive_a_clock_that_is_ahead_while_their_writer_is_cut_off() {
+    for offset in [3600, YEAR] {
+        testing::run(4, async |network| {
+            let builder = Node::builder()
+                .network_kind(NetworkKind::Cluster)
+                .record_type(Heartbeat);
+            let nodes = start(&network, 3, builder).await;
+            let writer = &nodes[0];
+            lease_each_kind(writer, "a")
+                .await
+                .into_iter()
+                .for_each(Result::unwrap);
+
+            // No peer can refuse the dates with which the writer signs its leases again.
+            network.partition(&nodes[..1]);
+            network.set_clock_offset(writer, offset);
+            network.sleep(5 * MINUTE).await;
+            network.set_clock_offset(writer, 0);
+            network.heal();
+
+            for _ in 0..4 {
+                network.sleep(3 * MINUTE).await;
+                assert_eq!(held_values(&nodes[1]).await, ["a"; 4], "{offset}");
+            }
+        });
+    }
+}
+
+#[test]
 fn a_reader_with_a_wrong_clock_confirms_nothing_and_warns_beside_two_peers() {
     for kind in [NetworkKind::Cluster, NetworkKind::Open] {
         testing::run(2, async |network| {
@@ -130,8 +160,10 @@ fn a_reader_with_a_wrong_clock_confirms_nothing_and_warns_beside_two_peers() {
                 assert_names_clock(reader.providers().get(topic_key(key)).await);
 
                 writer.put("door", key).await.unwrap();
-                let door = reader.get("door").await.unwrap().unwrap();
-                assert_eq!(door.is_confirmed, door.value == key);
+                match reader.get("door").await {
+                    Ok(door) => assert_eq!(door.unwrap().value, key),
+                    failed => assert_names_clock(failed),
+                }
 
                 let offset_of = async |node: &Node| {
                     node.diagnostics()
@@ -153,11 +185,16 @@ fn a_reader_with_a_wrong_clock_confirms_nothing_and_warns_beside_two_peers() {
 fn a_single_node_reads_and_replaces_what_it_has_written_while_its_clock_was_ahead() {
     for kind in [NetworkKind::Cluster, NetworkKind::Private] {
         testing::run(3, async |network| {
-            let node = start(&network, 1, Node::builder().network_kind(kind))
-                .await
-                .remove(0);
+            let node = start(
+                &network,
+                1,
+                Node::builder().network_kind(kind).record_type(Heartbeat),
+            )
+            .await
+            .remove(0);
             let write = async |value: &str| {
                 node.put("key", value).await.unwrap();
+                node.records::<Heartbeat>().put("key", value).await.unwrap();
                 node.signed().put("key", value).ttl(HOUR).await.unwrap();
                 node.providers()
                     .announce(topic_key("key"))
@@ -167,13 +204,181 @@ fn a_single_node_reads_and_replaces_what_it_has_written_while_its_clock_was_ahea
             };
 
             network.set_clock_offset(&node, YEAR);
-            write("ahead").await;
+            write("wrong").await;
             network.set_clock_offset(&node, 0);
-            assert_eq!(value_of(&node, "key").await.unwrap(), "ahead");
+            assert_eq!(value_of(&node, "key").await.unwrap(), "wrong");
+            assert_eq!(held_values(&node).await, ["wrong"; 4]);
 
             write("corrected").await;
             assert_eq!(value_of(&node, "key").await.unwrap(), "corrected");
-            assert_eq!(held_values(&node).await, ["corrected"; 3]);
+            assert_eq!(held_values(&node).await, ["corrected"; 4]);
+        });
+    }
+}
+
+#[test]
+fn a_clock_that_has_just_jumped_ahead_ends_no_pair_and_drops_no_tombstone() {
+    testing::run(5, async |network| {
+        let nodes = start(&network, 3, cluster()).await;
+        nodes[0].put("key", "permanent").await.unwrap();
+        let expires = nodes[0]
+            .put("key", "value")
+            .ttl(HOUR)
+            .await
+            .unwrap()
+            .expires;
+
+        network.set_clock_offset(&nodes[1], YEAR);
+        assert_names_clock(nodes[1].get("key").await);
+        assert_names_clock(nodes[1].pairs().drop_tombstones(DAY).await);
+
+        let line = format!(
+            r#"{{"key":"key","value":"value","expires":{}}}"#,
+            expires.as_secs()
+        );
+        let mut imported = nodes[1].pairs().import(line.as_bytes()).await.unwrap();
+        assert_eq!(imported.expired, 0);
+        assert_names_clock::<()>(Err(imported.failed.remove(0).error));
+    });
+}
+
+#[test]
+fn each_kind_is_written_and_republished_again_after_all_clocks_were_ahead() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Open] {
+        testing::run(6, async |network| {
+            let nodes = start(
+                &network,
+                3,
+                Node::builder().network_kind(kind).record_type(Heartbeat),
+            )
+            .await;
+            let set_clocks = async |offset| {
+                for node in &nodes {
+                    network.set_clock_offset(node, offset);
+                }
+                network.sleep(3 * MINUTE).await;
+            };
+            lease_each_kind(&nodes[0], "m")
+                .await
+                .into_iter()
+                .for_each(Result::unwrap);
+
+            set_clocks(YEAR).await;
+            set_clocks(0).await;
+            assert_eq!(held_values(&nodes[1]).await, ["m"; 4], "{kind}");
+            assert!(nodes[1].get("key").await.unwrap().unwrap().is_confirmed);
+
+            set_clocks(3600).await;
+            lease_each_kind(&nodes[0], "z")
+                .await
+                .into_iter()
+                .for_each(Result::unwrap);
+            nodes[0].put("deleted", "z").await.unwrap();
+            assert_eq!(value_of(&nodes[2], "deleted").await.unwrap(), "z");
+            set_clocks(0).await;
+
+            lease_each_kind(&nodes[0], "a")
+                .await
+                .into_iter()
+                .for_each(Result::unwrap);
+            nodes[1].delete("deleted").await.unwrap();
+            network.suspend(2 * HOUR);
+            network.sleep(3 * MINUTE).await;
+            assert_eq!(value_of(&nodes[2], "deleted").await, None, "{kind}");
+            let held = held_values(&nodes[1]).await;
+            assert_eq!(
+                held.iter().filter(|value| *value == "a").count(),
+                4,
+                "{kind}: {held:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn a_majority_whose_clocks_are_behind_gives_up_no_version() {
+    testing::run(7, async |network| {
+        let nodes = start(&network, 3, cluster()).await;
+        nodes[0].put("key", "value").wait_for_all().await.unwrap();
+
+        for node in &nodes[..2] {
+            network.set_clock_offset(node, -3600);
+        }
+        network.sleep(2 * MINUTE).await;
+        assert_names_clock(nodes[0].put("key", "behind").await);
+        assert_names_clock(nodes[1].delete("key").await);
+
+        // Now all running clocks agree.
+        network.crash(&nodes[2]).await;
+        network.sleep(5 * MINUTE).await;
+        assert_names_clock(nodes[0].put("key", "behind").await);
+        for node in &nodes[..2] {
+            assert_eq!(held_values(node).await, ["value"]);
+        }
+    });
+}
+
+#[test]
+fn records_that_a_single_node_has_postdated_reach_the_nodes_that_join_later() {
+    for kind in [
+        NetworkKind::Cluster,
+        NetworkKind::Private,
+        NetworkKind::Open,
+    ] {
+        testing::run(8, async |network| {
+            let builder = Node::builder().network_kind(kind);
+            let first = start(&network, 1, builder.clone()).await.remove(0);
+            network.set_clock_offset(&first, 3 * 86_400);
+            first
+                .put_many([("kept", "ahead"), ("replaced", "ahead")])
+                .await
+                .unwrap();
+            first.signed().put("key", "ahead").ttl(DAY).await.unwrap();
+            network.set_clock_offset(&first, 0);
+
+            let others = start(&network, 2, builder).await;
+            repair(std::slice::from_ref(&first)).await;
+            network.sleep(MINUTE).await;
+            assert_eq!(held_values(&others[0]).await, ["ahead"; 3], "{kind}");
+
+            others[0].put("replaced", "new").await.unwrap();
+            pass(&network, 9 * DAY).await;
+            assert_eq!(value_of(&others[1], "kept").await.unwrap(), "ahead");
+            assert_eq!(value_of(&first, "replaced").await.unwrap(), "new");
+        });
+    }
+}
+
+#[test]
+fn a_postdated_version_that_no_peer_took_erases_no_write() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Private] {
+        testing::run(9, async |network| {
+            let nodes = start(&network, 3, Node::builder().network_kind(kind)).await;
+            nodes[0]
+                .put("earlier", "right")
+                .wait_for_all()
+                .await
+                .unwrap();
+
+            network.partition(&nodes[..1]);
+            network.set_clock_offset(&nodes[0], 7200);
+            for key in ["earlier", "later"] {
+                nodes[0].put(key, "wrong").quorum(1).await.unwrap();
+            }
+            network.set_clock_offset(&nodes[0], 0);
+            nodes[1].put("later", "right").await.unwrap();
+            network.sleep(15 * MINUTE).await;
+            network.heal();
+            network.sleep(5 * MINUTE).await;
+
+            pass(&network, 9 * DAY).await;
+            for key in ["earlier", "later"] {
+                assert_eq!(
+                    value_of(&nodes[0], key).await.unwrap(),
+                    "right",
+                    "{kind}: {key}"
+                );
+            }
         });
     }
 }

@@ -170,3 +170,22 @@ fn an_import_keeps_remaining_ttls_and_names_the_lines_that_it_could_not_store() 
         assert!(garbage.has_stopped && garbage.failed.len() == MAX_FAILED_LINES);
     });
 }
+
+#[test]
+fn a_client_that_has_not_reached_its_cluster_exports_no_empty_backup() {
+    testing::run(9, async |network| {
+        let server = start(&network, 1, cluster()).await.remove(0);
+        let client = Node::builder()
+            .mode(ModePolicy::Client)
+            .bootstrap(server.local());
+        let client = network.start(client).await.unwrap();
+        network.crash(&server).await;
+
+        let client = network.restart(&client).await.unwrap();
+        let export = client.pairs().export("").await;
+        assert!(
+            matches!(export, Err(PairsError::UnknownNetworkKind)),
+            "{export:?}"
+        );
+    });
+}

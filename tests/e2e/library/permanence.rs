@@ -7,8 +7,8 @@ use kad_core::record::chosen_key;
 use kad_node::diagnostics::StorageStats;
 use kad_node::pairs::PairsError;
 use kad_node::{
-    Builder, Kind, ModePolicy, NetworkKind, Node, NodeError, Retention, UnixTime, testing,
-    topic_key,
+    Builder, Decision, Entry, Kind, ModePolicy, NetworkKind, Node, NodeError, RecordOrigin,
+    Retention, UnixTime, Validator, testing, topic_key,
 };
 use kad_store::MIN_COUNTED_BYTES;
 
@@ -195,6 +195,10 @@ fn a_full_cluster_accepts_deletions_and_one_call_drops_the_old_tombstones_of_all
 
         let dropped = nodes[0].pairs().drop_tombstones(DAY).await.unwrap();
         assert_eq!((dropped.replicas, dropped.nodes), (6, 3));
+        // The first node has last seen the old value, and the second node its tombstone.
+        for node in &nodes {
+            assert_eq!(value_of(node, "old").await, None);
+        }
         repair(&nodes).await;
         for node in &nodes {
             assert_eq!(
@@ -203,6 +207,67 @@ fn a_full_cluster_accepts_deletions_and_one_call_drops_the_old_tombstones_of_all
             );
         }
         assert_eq!(value_of(&nodes[2], "kept").await.unwrap(), "value");
+    });
+}
+
+/// Keeps a node in the state that it has between its return and its first repair.
+struct PostponesDeletions;
+
+impl Validator for PostponesDeletions {
+    async fn validate(&self, entry: &Entry, _: RecordOrigin) -> Decision {
+        if entry.is_deletion {
+            Decision::Later
+        } else {
+            Decision::Accept
+        }
+    }
+}
+
+#[test]
+fn a_tombstone_is_not_dropped_while_a_node_has_the_old_value() {
+    testing::run(20, async |network| {
+        let nodes = start(&network, 2, cluster()).await;
+        let _lagging = start(&network, 1, cluster().validator(PostponesDeletions)).await;
+        nodes[0].put("key", "value").wait_for_all().await.unwrap();
+        nodes[0].delete("key").await.unwrap();
+        network.sleep(2 * MINUTE).await;
+
+        let refused = nodes[0].pairs().drop_tombstones(MINUTE).await;
+        assert!(
+            matches!(refused, Err(PairsError::NotRepaired { kept: 1 })),
+            "{refused:?}"
+        );
+        repair(&nodes).await;
+        assert_eq!(value_of(&nodes[1], "key").await, None);
+    });
+}
+
+#[test]
+fn a_writer_of_another_kind_of_network_hides_a_permanent_version_for_good() {
+    testing::run(21, async |network| {
+        let mut nodes = start(&network, 5, cluster()).await;
+        let keys = ["deleted", "ended"];
+        nodes[0]
+            .put_many(keys.map(|key| (key, "old")))
+            .wait_for_all()
+            .await
+            .unwrap();
+        let writer = start(
+            &network,
+            1,
+            Node::builder().network_kind(NetworkKind::Private),
+        )
+        .await
+        .remove(0);
+        network.crash(&nodes[4]).await;
+
+        writer.delete(keys[0]).await.unwrap();
+        writer.put(keys[1], "new").ttl(MINUTE).await.unwrap();
+        pass(&network, 9 * DAY).await;
+        nodes[4] = network.restart(&nodes[4]).await.unwrap();
+        for key in keys {
+            assert_eq!(value_of(&nodes[4], key).await, None, "{key}");
+        }
     });
 }
 

@@ -12,7 +12,9 @@ use crate::quorum::majority;
 use crate::record::{ReplicaClass, Slot};
 use crate::replication::holders;
 use crate::replication::summary::{Difference, Position, Segment, covers, is_same_record};
-use crate::{Address, Contact, Key, Kind, NetworkKind, Record, StoreOp, Verdict};
+use crate::{
+    Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, StoreOp, Verdict,
+};
 
 /// A storing node of a region.
 #[derive(Debug)]
@@ -183,8 +185,8 @@ pub(super) struct Listing {
     reading: Option<(usize, Vec<u128>)>,
     /// The records that were read, and their peer.
     ready: Option<(usize, Vec<Record>)>,
-    /// The STOREs in flight, one for each peer at most, with the marks and the slots of their records.
-    sending: Vec<(usize, Vec<(u128, Slot)>)>,
+    /// The STOREs in flight, one for each peer at most, with their records.
+    sending: Vec<(usize, Vec<Record>)>,
     /// The key-value pairs of which a peer has a newer version.
     pub(super) outdated: BTreeSet<Slot>,
     has_sent: bool,
@@ -198,6 +200,8 @@ struct ListedRecord {
     /// The peers whose replica has missed a TTL extension. A TTL extension needs no space.
     expiring_at: PeerSet,
     refused_by: PeerSet,
+    /// Its slot and its author, if a peer has refused it as from the future.
+    postdated: Option<(Slot, NodeId)>,
 }
 
 impl Listing {
@@ -251,6 +255,7 @@ impl Listing {
                 holders,
                 expiring_at,
                 refused_by: PeerSet::default(),
+                postdated: None,
             }
         };
         self.records = positions.iter().map(record).collect();
@@ -264,6 +269,16 @@ impl Listing {
                 }
             }
         }
+    }
+
+    /// [`Census::postdated`](super::Census::postdated).
+    pub(super) fn postdated(&self, policy: &CensusPolicy) -> impl Iterator<Item = Slot> {
+        self.records
+            .iter()
+            .filter(|record| record.holders.is_empty())
+            .filter_map(|record| record.postdated)
+            .filter(|&(_, author)| Some(author) == policy.holder_id)
+            .map(|(slot, _)| slot)
     }
 
     /// One tally for each record.
@@ -307,13 +322,7 @@ impl Listing {
             return Some(QueryAction::Wait);
         }
         if let Some((peer, records)) = self.ready.take() {
-            self.sending.push((
-                peer,
-                records
-                    .iter()
-                    .map(|record| (record.mark(), record.slot()))
-                    .collect(),
-            ));
+            self.sending.push((peer, records.clone()));
             peers[peer].is_awaited = true;
             self.has_sent = true;
             let entries = records.into_iter().map(StoreEntry::from).collect();
@@ -387,13 +396,20 @@ impl Listing {
     ) -> u64 {
         let sent = self.sending.extract_if(.., |(to, _)| *to == index);
         let sent = Vec::from_iter(sent.flat_map(|(_, records)| records));
-        for (&(mark, slot), verdict) in sent.iter().zip(verdicts) {
+        for (sent, verdict) in sent.iter().zip(verdicts) {
+            let mark = sent.mark();
+            let slot = sent.slot();
             if slot.kind == Kind::KeyValue && matches!(verdict, Verdict::Stale { .. }) {
                 self.outdated.insert(slot);
             }
 
             let same = |record: &&mut ListedRecord| is_same_record(record.mark, mark);
             for record in self.records.iter_mut().filter(same) {
+                if *verdict == Verdict::Refused(RecordError::FromTheFuture) {
+                    record.postdated = sent
+                        .author()
+                        .map(|author| (slot, NodeId::from_public_key(&author)));
+                }
                 if verdict.needs_other_holder() {
                     record.refused_by.insert(index);
                 } else {

@@ -177,6 +177,7 @@ impl Builder {
                 (Store::claim(backend, limits, TAKEOVER_DELAY)?, calls)
             }
         };
+        store.set_rules(rules.clone());
         if let Some(put_rule) = self.put_rule.0 {
             store = store.with_put_rule(put_rule);
         }

@@ -17,7 +17,9 @@ use crate::storage::Storage;
 const PAGE_SIZE: usize = 256;
 
 const LIST: u8 = 0;
-const DROP: u8 = 1;
+const ENDED: u8 = 1;
+const CHECK: u8 = 2;
+const DROP: u8 = 3;
 const KEY_BYTES: usize = 32;
 
 pub(crate) fn protocol() -> Protocol {
@@ -29,23 +31,33 @@ pub(crate) fn protocol() -> Protocol {
 pub(crate) enum Visit {
     /// Names the pair, if it is not a tombstone and its key begins with this prefix.
     List { prefix: Bytes },
-    /// Removes and names the version, if it never expires and has had no value since this time.
-    Drop { before: UnixTime },
+    /// Names the pair, if it never expires and has had no value since this time.
+    Ended { before: UnixTime },
+    /// Names the pairs among these keys that are leased, or that have had a value since this time.
+    Check { before: UnixTime, keys: Vec<Key> },
+    /// Removes and names the pairs among these keys that [`Ended`](Self::Ended) names.
+    Drop { before: UnixTime, keys: Vec<Key> },
 }
 
 impl Visit {
     /// The request for the page that follows a key.
     pub(crate) fn encode(&self, after: Key) -> Bytes {
         let mut bytes = after.to_bytes().to_vec();
-        match self {
+        let (tag, before) = match self {
             Self::List { prefix } => {
                 bytes.put_u8(LIST);
                 bytes.put_slice(prefix);
+                return bytes.into();
             }
-            Self::Drop { before } => {
-                bytes.put_u8(DROP);
-                bytes.put_u64(before.as_secs());
-            }
+            Self::Ended { before } => (ENDED, before),
+            Self::Check { before, .. } => (CHECK, before),
+            Self::Drop { before, .. } => (DROP, before),
+        };
+
+        bytes.put_u8(tag);
+        bytes.put_u64_le(before.as_secs());
+        for key in self.keys().unwrap_or_default() {
+            bytes.put_slice(&key.to_bytes());
         }
         bytes.into()
     }
@@ -53,14 +65,33 @@ impl Visit {
     fn decode(mut bytes: Bytes) -> Option<(Self, Key)> {
         let mut after = [0; KEY_BYTES];
         bytes.try_copy_to_slice(&mut after).ok()?;
-        let visit = match bytes.try_get_u8().ok()? {
-            LIST => Self::List { prefix: bytes },
-            DROP => Self::Drop {
-                before: UnixTime::from_secs(bytes.try_get_u64().ok()?),
-            },
+        let after = Key::from_bytes(after);
+        let tag = bytes.try_get_u8().ok()?;
+        if tag == LIST {
+            return Some((Self::List { prefix: bytes }, after));
+        }
+
+        let before = UnixTime::from_secs(bytes.try_get_u64_le().ok()?);
+        let (keys, rest) = bytes.as_chunks::<KEY_BYTES>();
+        if keys.len() > PAGE_SIZE || !rest.is_empty() {
+            return None;
+        }
+        let keys = Vec::from_iter(keys.iter().copied().map(Key::from_bytes));
+        let visit = match tag {
+            ENDED => Self::Ended { before },
+            CHECK => Self::Check { before, keys },
+            DROP => Self::Drop { before, keys },
             _ => return None,
         };
-        Some((visit, Key::from_bytes(after)))
+        Some((visit, after))
+    }
+
+    /// The keys that make up the only page, unless the visit walks through the whole store.
+    fn keys(&self) -> Option<&[Key]> {
+        match self {
+            Self::List { .. } | Self::Ended { .. } => None,
+            Self::Check { keys, .. } | Self::Drop { keys, .. } => Some(keys),
+        }
     }
 
     /// Whether it concerns a stored pair. `read` returns `None` for a damaged record.
@@ -70,17 +101,22 @@ impl Visit {
         now: UnixTime,
         read: impl FnOnce() -> Result<Option<RawRecord>, StoreError>,
     ) -> Result<bool, StoreError> {
+        let has_ended = |raw: RawRecord, before: UnixTime| {
+            let deleted = raw.issued().filter(|_| raw.is_tombstone());
+            entry.lease_ttl.is_none() && deleted.unwrap_or_else(|| raw.end()) <= now.min(before)
+        };
         Ok(match self {
             Self::List { .. } if entry.is_tombstone => false,
             // Another holder may have an intact replica.
             Self::List { prefix } => {
                 prefix.is_empty() || read()?.is_none_or(|raw| raw.name().starts_with(prefix))
             }
-            Self::Drop { .. } if !entry.never_expires() || entry.lease_ttl.is_some() => false,
-            Self::Drop { before } => read()?.is_some_and(|raw| {
-                let deleted = raw.issued().filter(|_| raw.is_tombstone());
-                deleted.unwrap_or_else(|| raw.end()) <= now.min(*before)
-            }),
+            Self::Ended { before } | Self::Drop { before, .. } => {
+                entry.never_expires() && read()?.is_some_and(|raw| has_ended(raw, *before))
+            }
+            Self::Check { before, .. } => {
+                !entry.is_tombstone && read()?.is_some_and(|raw| !has_ended(raw, *before))
+            }
         })
     }
 }
@@ -157,14 +193,10 @@ fn select(
     after: Key,
     now: UnixTime,
 ) -> Result<Selection, StoreError> {
-    let last_slot = Scan::keys(after, after, 1).last;
-    let (mut entries, next) = reader.entries(&Scan::all(PAGE_SIZE).after(last_slot))?;
-
-    // The page may end among the records that precede the pair of its last key.
-    if let Some(next) = next.filter(|next| next.kind < Kind::KeyValue) {
-        let slot = Slot::new(next.key, Kind::KeyValue);
-        entries.extend(reader.entry(&slot)?.map(|entry| (slot, entry)));
-    }
+    let (entries, last) = match visit.keys() {
+        Some(keys) => (entries_of(reader, keys)?, Page::END),
+        None => entries_after(reader, after)?,
+    };
 
     let mut selected = Vec::new();
     for (slot, entry) in entries {
@@ -176,5 +208,27 @@ fn select(
             selected.push((slot, entry.mark));
         }
     }
-    Ok((selected, next.map_or(Page::END, |next| next.key)))
+    Ok((selected, last))
+}
+
+/// The entries of the pairs under these keys.
+fn entries_of(reader: &Reader, keys: &[Key]) -> Result<Vec<(Slot, Entry)>, StoreError> {
+    let mut entries = Vec::new();
+    for &key in keys {
+        let slot = Slot::new(key, Kind::KeyValue);
+        entries.extend(reader.entry(&slot)?.map(|entry| (slot, entry)));
+    }
+    Ok(entries)
+}
+
+/// A page of entries of all kinds, and the last key that it covers.
+fn entries_after(reader: &Reader, after: Key) -> Result<(Vec<(Slot, Entry)>, Key), StoreError> {
+    let last_slot = Scan::keys(after, after, 1).last;
+    let (mut entries, next) = reader.entries(&Scan::all(PAGE_SIZE).after(last_slot))?;
+
+    // The page may end among the records that precede the pair of its last key.
+    if let Some(next) = next.filter(|next| next.kind < Kind::KeyValue) {
+        entries.extend(entries_of(reader, &[next.key])?);
+    }
+    Ok((entries, next.map_or(Page::END, |next| next.key)))
 }

@@ -272,9 +272,7 @@ fn read_page(
             Ok(None) | Err(StoreError::Corrupt { .. }) => continue,
             Err(error) => return Err(error),
         };
-        let time = stored.valid_at(now);
-        let raw = stored.with_valid_expiry(rules.max_ttl, now);
-        if let Ok(record) = Record::verify(raw, rules, time) {
+        if let Ok(record) = stored.verify(rules, now) {
             records.push((record, entry.lease_ttl.is_some() || entry.is_retained));
         }
     }

@@ -11,17 +11,22 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
-use kad_core::{NetworkKind, UnixTime};
+use futures::future::join_all;
+use futures::stream::{BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use kad_core::record::CLOCK_TOLERANCE;
+use kad_core::{NetworkKind, QueryError, UnixTime};
 
 pub use self::import::{FailedLine, ImportError, Imported, LineError, MAX_FAILED_LINES};
-use self::machines::{Machine, Machines, PARALLEL_CALLS};
-use crate::engine::pairs::{Page, Visit};
+use self::machines::{ClusterKeys, Machines};
+use crate::engine::pairs::Visit;
 use crate::{Node, NodeError, Pair};
 
 /// The passes that drop tombstones. A concurrent repair may copy tombstones to a node that has just
 /// dropped them.
 const MAX_DROP_PASSES: usize = 3;
+
+/// The peers whose clocks are read before pairs are discarded for their age.
+const CHECKED_CLOCKS: usize = 8;
 
 /// All key-value pairs of a cluster or of one node, as returned by [`Node::pairs`].
 ///
@@ -104,6 +109,16 @@ pub enum PairsError {
         /// The nodes that count, including absent machines.
         nodes: usize,
     },
+    /// Tombstones were kept, because a node has not learnt of them yet and still has the old values.
+    /// All other tombstones were dropped. Try again after the next repair of that node.
+    #[error("{kept} of the tombstones must stay, as a node still has their old values")]
+    NotRepaired {
+        /// The number of keys.
+        kept: u64,
+    },
+    /// This client takes the kind of network from its bootstrap nodes, and none has answered yet.
+    #[error("no bootstrap node has answered, so the kind of network is unknown")]
+    UnknownNetworkKind,
     /// Tombstones expire by themselves outside a cluster.
     #[error("this node is not part of a cluster")]
     NotACluster,
@@ -131,13 +146,13 @@ impl Pairs<'_> {
     /// # Errors
     /// The call or the stream fails with [`PairsError::Unanswered`] if the silent nodes could be the
     /// only holders of an acknowledged pair, and with [`PairsError::Node`] if a pair cannot be
-    /// confirmed.
+    /// confirmed. A client may fail with [`PairsError::UnknownNetworkKind`].
     pub async fn list(
         self,
         prefix: impl AsRef<[u8]>,
     ) -> Result<PairStream<ListedPair>, PairsError> {
         let prefix = Bytes::copy_from_slice(prefix.as_ref());
-        let scope = self.scope().await;
+        let scope = self.scope().await?;
         let items = match scope {
             Scope::Cluster => list::of_cluster(self.node.clone(), prefix).await?,
             Scope::Node => list::of_node(self.node.clone(), prefix),
@@ -172,64 +187,114 @@ impl Pairs<'_> {
     ///
     /// # Errors
     /// [`PairsError::NotACluster`]. [`PairsError::Unanswered`] unless all storing nodes answer; nothing
-    /// is dropped if a node is absent at the start.
+    /// is dropped if a node is absent at the start. [`PairsError::NotRepaired`] if a node has missed
+    /// deletions. [`QueryError::WrongClock`] if most peers have another time.
     ///
     /// # Cancel safety
     /// If the future is dropped, repair restores the tombstones that only some nodes have dropped.
     pub async fn drop_tombstones(self, age: Duration) -> Result<Dropped, PairsError> {
-        if self.scope().await != Scope::Cluster {
+        if self.scope().await? != Scope::Cluster {
             return Err(PairsError::NotACluster);
         }
         let mut machines = Machines::find(self.node).await?;
         machines.check_all_answer()?;
 
-        let visit = Visit::Drop {
-            before: self.node.now() - age,
-        };
-        let mut replicas = 0;
-        for _ in 0..MAX_DROP_PASSES {
-            let drops = Vec::from_iter(
-                machines
-                    .answering
-                    .iter_mut()
-                    .map(|machine| visit_all(self.node, machine, &visit)),
-            );
-            let counts: Vec<u64> = stream::iter(drops)
-                .buffer_unordered(PARALLEL_CALLS)
-                .collect()
-                .await;
-            machines.check_all_answer()?;
+        self.check_clock().await?;
 
-            let dropped: u64 = counts.into_iter().sum();
-            replicas += dropped;
-            if dropped == 0 {
+        let before = self.node.now() - age;
+        let mut replicas = 0;
+        let mut kept = 0;
+        for _ in 0..MAX_DROP_PASSES {
+            let mut ended = ClusterKeys::new(self.node.clone(), machines, Visit::Ended { before });
+            let pass = drop_all(&mut ended, before).await?;
+            machines = ended.machines;
+            replicas += pass.replicas;
+            kept = pass.kept;
+            if pass.replicas == 0 {
                 break;
             }
         }
+
+        machines.check_all_answer()?;
+        if kept > 0 {
+            return Err(PairsError::NotRepaired { kept });
+        }
         Ok(Dropped {
             replicas,
-            nodes: machines.answering.len(),
+            nodes: machines.nodes,
         })
     }
 
-    async fn scope(self) -> Scope {
-        // A client learns the kind of network when it joins. If that fails, so do its requests.
+    /// Fails if this node's clock is ahead of the clocks of most answering peers, as pairs would
+    /// then seem older than they are.
+    async fn check_clock(self) -> Result<(), NodeError> {
+        let node = self.node;
+        let peers = match node.closest(node.id().to_key()).await {
+            Ok(closest) => closest.contacts,
+            Err(NodeError::Query(QueryError::NoContacts)) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+
+        let earliest = node.now() - CLOCK_TOLERANCE;
+        let pings = Vec::from_iter(
+            peers
+                .into_iter()
+                .take(CHECKED_CLOCKS)
+                .map(|peer| node.ping(peer)),
+        );
+        let pongs = Vec::from_iter(join_all(pings).await.into_iter().flatten());
+        let behind = pongs.iter().filter(|pong| pong.unix < earliest).count();
+        if 2 * behind > pongs.len() {
+            return Err(QueryError::WrongClock.into());
+        }
+        Ok(())
+    }
+
+    async fn scope(self) -> Result<Scope, PairsError> {
+        // A client learns the kind of network when it joins. Any other node knows it already.
         let _ = self.node.joined().await;
+        let engine = &self.node.inner.engine;
+        let is_unknown = engine
+            .inspect(|machine| machine.config().adopts_network_kind)
+            .await?;
+
         match self.node.network_kind() {
-            NetworkKind::Cluster => Scope::Cluster,
-            NetworkKind::Private | NetworkKind::Open => Scope::Node,
+            NetworkKind::Cluster => Ok(Scope::Cluster),
+            _ if is_unknown => Err(PairsError::UnknownNetworkKind),
+            NetworkKind::Private | NetworkKind::Open => Ok(Scope::Node),
         }
     }
 }
 
-/// Visits all pages of a machine, and returns the number of their keys.
-async fn visit_all(node: &Node, machine: &mut Machine, visit: &Visit) -> u64 {
-    let mut keys = 0;
-    machine.position = Page::START;
-    while machine.position < Page::END && !machine.has_failed {
-        keys += machine.next_page(node, visit).await.len() as u64;
+/// What one pass over the tombstones has done.
+#[derive(Default)]
+struct DropPass {
+    replicas: u64,
+    kept: u64,
+}
+
+/// Drops each of these keys on all nodes, unless a node still has a value for it.
+async fn drop_all(ended: &mut ClusterKeys, before: UnixTime) -> Result<DropPass, PairsError> {
+    let mut pass = DropPass::default();
+    loop {
+        let mut keys = ended.next().await?;
+        if keys.is_empty() {
+            return Ok(pass);
+        }
+
+        let check = Visit::Check {
+            before,
+            keys: keys.clone(),
+        };
+        let with_value = ended.machines.ask_all(&ended.node, &check).await?;
+        pass.kept += keys.extract_if(.., |key| with_value.contains(key)).count() as u64;
+
+        let dropped = ended
+            .machines
+            .ask_all(&ended.node, &Visit::Drop { before, keys })
+            .await?;
+        pass.replicas += dropped.len() as u64;
     }
-    keys
 }
 
 impl<T> PairStream<T> {

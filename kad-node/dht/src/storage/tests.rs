@@ -71,7 +71,7 @@ fn put(storage: &Storage, records: &[Record], own: bool) -> Vec<Verdict> {
     } else {
         NOT_LEASED
     };
-    assert!(storage.put(entries, origin, move |reply| {
+    assert!(storage.put(entries, origin, UnixTime::NEVER, move |reply| {
         done.send(reply).unwrap();
     }));
     match replies.recv().unwrap() {
@@ -99,7 +99,12 @@ async fn the_next_due_time_of_a_lease_shares_the_flush_of_the_next_write() {
     let (storage, ..) = storage();
     let due = UnixTime::system();
     let republished = vec![record_at(1, 1, b"pinned").into()];
-    assert!(storage.put(republished, Origin::Republished { due }, drop));
+    assert!(storage.put(
+        republished,
+        Origin::Republished { due },
+        UnixTime::NEVER,
+        drop
+    ));
     tokio::time::sleep(Duration::from_millis(1)).await;
     storage.update_meta(|_| Ok(())).await.unwrap();
     assert_eq!(storage.stats().flushes, 1);
@@ -123,7 +128,7 @@ async fn a_record_removed_before_the_flush_does_not_prevent_an_older_version() {
         opened.recv().unwrap();
     };
     let entries = vec![record_at(2, 1, b"other").into()];
-    assert!(storage.put(entries, NOT_LEASED, wait));
+    assert!(storage.put(entries, NOT_LEASED, UnixTime::NEVER, wait));
     is_answering.recv().unwrap();
     let slots = vec![held.slot()];
     let remove = move |writer: &mut Writer| {
@@ -132,9 +137,14 @@ async fn a_record_removed_before_the_flush_does_not_prevent_an_older_version() {
     };
     assert!(storage.send(Write::removal(remove, drop)));
     let (done, replies) = sync_channel(1);
-    let sent = storage.put(vec![older.into()], NOT_LEASED, move |reply| {
-        done.send(reply).unwrap();
-    });
+    let sent = storage.put(
+        vec![older.into()],
+        NOT_LEASED,
+        UnixTime::NEVER,
+        move |reply| {
+            done.send(reply).unwrap();
+        },
+    );
     assert!(sent);
     open.send(()).unwrap();
     let reply = replies.recv().unwrap();
@@ -233,7 +243,12 @@ fn space(storage: &Storage) -> u64 {
 async fn the_space_accounts_for_writes_that_are_still_queued() {
     let (storage, ..) = storage();
     assert_eq!(space(&storage), 990_000_000);
-    assert!(storage.put(vec![record_at(1, 1, b"x").into()], NOT_LEASED, drop));
+    assert!(storage.put(
+        vec![record_at(1, 1, b"x").into()],
+        NOT_LEASED,
+        UnixTime::NEVER,
+        drop
+    ));
     assert_eq!(space(&storage), 990_000_000 - 2048);
     storage.close().await;
 }
@@ -259,9 +274,11 @@ async fn a_store_on_a_full_disk_removes_records_and_accepts_records_again_once_t
     let takes = |number: u8| {
         let (done, replies) = sync_channel(1);
         let entries = vec![record_at(number, 1, b"value").into()];
-        assert!(storage.put(entries, NOT_LEASED, move |reply| {
-            done.send(reply).unwrap();
-        }));
+        assert!(
+            storage.put(entries, NOT_LEASED, UnixTime::NEVER, move |reply| {
+                done.send(reply).unwrap();
+            })
+        );
         matches!(replies.recv().unwrap(), StoreReply::Put(verdicts) if verdicts == [Verdict::Stored])
     };
     assert!(takes(1) && storage.error().is_none());
@@ -330,7 +347,8 @@ async fn the_queue_is_bounded_in_bytes() {
     assert!(storage.space(Source::UNKNOWN, move |_| opened.recv().unwrap()));
     let record = record_at(1, 1, &[0; 60_000]);
     let write = || vec![StoreEntry::from(record.clone()); 10];
-    let queued = (0..MAX_WAITING).take_while(|_| storage.put(write(), NOT_LEASED, drop));
+    let queued =
+        (0..MAX_WAITING).take_while(|_| storage.put(write(), NOT_LEASED, UnixTime::NEVER, drop));
     assert_eq!(
         queued.count(),
         MAX_WAITING_BYTES / (10 * record.as_bytes().len())
@@ -338,7 +356,7 @@ async fn the_queue_is_bounded_in_bytes() {
     open.send(()).unwrap();
     storage.remove(Vec::new()).await.unwrap();
     assert!(
-        storage.put(write(), NOT_LEASED, drop),
+        storage.put(write(), NOT_LEASED, UnixTime::NEVER, drop),
         "flushed records leave the queue"
     );
     storage.close().await;

@@ -297,7 +297,12 @@ impl Writer {
         })
     }
 
-    pub(super) fn put(&mut self, entries: Vec<StoreEntry>, origin: Origin) -> StoreReply {
+    pub(super) fn put(
+        &mut self,
+        entries: Vec<StoreEntry>,
+        origin: Origin,
+        latest_clock: UnixTime,
+    ) -> StoreReply {
         let hooks = self.hooks.clone();
         let mut verdicts = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -312,6 +317,7 @@ impl Writer {
                 record,
                 expected: entry.expected,
                 origin,
+                latest_clock,
             };
             // The deny list may have changed since the record was accepted, and leased records are
             // republished unchecked.

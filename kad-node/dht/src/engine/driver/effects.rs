@@ -116,8 +116,12 @@ impl Driver {
             StoreOp::Expire { now, .. } if !storage.is_expiry_due(now) => {
                 Some(StoreReply::Expired { more: false })
             }
-            StoreOp::Put { entries, origin } => {
-                let is_queued = storage.put(entries, origin, self.on_written(id));
+            StoreOp::Put {
+                entries,
+                origin,
+                latest_clock,
+            } => {
+                let is_queued = storage.put(entries, origin, latest_clock, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
             StoreOp::ExtendTtl { values, source } => {
@@ -167,7 +171,10 @@ impl Driver {
         let entries = vec![record.into()];
         let origin = Origin::Lease { due };
         // If the store's queue is full, `answer` is dropped, which the caller treats as a failure.
-        let _ = self.parts.storage.put(entries, origin, on_written);
+        let _ = self
+            .parts
+            .storage
+            .put(entries, origin, UnixTime::NEVER, on_written);
     }
 
     /// Returns the callback with which the store's writer answers the state machine.

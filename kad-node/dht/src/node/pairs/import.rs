@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
+use tokio::sync::OnceCell;
 
 use super::Pairs;
 use super::line::Line;
@@ -149,6 +150,7 @@ impl Pairs<'_> {
 
     async fn put_batch(self, batch: Batch, report: &mut Imported) -> Result<(), NodeError> {
         let node = self.node;
+        let clock = &OnceCell::new();
         let mut numbers = Vec::new();
         let mut lasting = Vec::new();
         let mut expiring = Vec::new();
@@ -169,7 +171,8 @@ impl Pairs<'_> {
             expiring.push(async move {
                 let ttl = Duration::from_secs(expires.secs_since(node.now()));
                 if ttl.is_zero() {
-                    return None;
+                    let checked = clock.get_or_init(|| self.check_clock()).await;
+                    return checked.clone().err().map(|error| (number, Err(error)));
                 }
                 Some((number, node.put(key.0, value.0).ttl(ttl).await))
             });
@@ -222,9 +225,14 @@ fn parse(text: &[u8]) -> Result<Option<Line>, LineError> {
     }
 
     // The parser sees only this line, so its positions would mislead.
-    let Ok(json) = serde_json::from_slice(text) else {
+    let Ok(json) = serde_json::from_slice::<serde_json::Value>(text) else {
         return Err(LineError::Invalid("the line is not JSON".to_owned()));
     };
+    if json.is_array() {
+        return Err(LineError::Invalid(
+            "expected an object, not an array".to_owned(),
+        ));
+    }
     serde_json::from_value(json)
         .map(Some)
         .map_err(|error| LineError::Invalid(error.to_string()))

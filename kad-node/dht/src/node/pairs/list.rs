@@ -1,8 +1,6 @@
 //! Lists pairs in two steps. The storing nodes name their keys, in pages that are merged. An
 //! ordinary read then decides about each key, with its quorum, its validator and its read repair.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
@@ -10,75 +8,25 @@ use kad_core::outcome::QueryStats;
 use kad_core::record::{CLOCK_TOLERANCE, MAX_CLOCK_SKEW, Slot, reissue};
 use kad_core::{Key, Kind, QueryError, Read, Record, UnixTime};
 
-use super::machines::{Machines, PARALLEL_CALLS};
+use super::machines::{ClusterKeys, Machines};
 use super::{ListedPair, PairsError};
 use crate::engine::pairs::{Page, PairsServer, Visit};
 use crate::node::signed::NewestVersion;
 use crate::{Node, NodeError, Pair};
 
-/// The pairs that are read concurrently; at most 8 MiB.
-const PARALLEL_READS: usize = 128;
-
 type Items = BoxStream<'static, Result<ListedPair, PairsError>>;
-
-/// The union of the keys of all storing nodes, in ascending order.
-struct ClusterKeys {
-    node: Node,
-    visit: Visit,
-    machines: Machines,
-    /// Keys that were named and not returned yet: at most one page of each machine.
-    pending: BTreeSet<Key>,
-}
-
-impl ClusterKeys {
-    /// The next keys; none at the end.
-    async fn next(&mut self) -> Result<Vec<Key>, PairsError> {
-        loop {
-            // No machine can name a key again that all of them have passed.
-            let positions = self
-                .machines
-                .answering
-                .iter()
-                .map(|machine| machine.position);
-            let covered = positions.min().unwrap_or(Page::END);
-            let keys = Vec::from_iter(
-                self.pending
-                    .extract_if(..=covered, |_| true)
-                    .take(PARALLEL_READS),
-            );
-            if !keys.is_empty() || covered == Page::END {
-                return Ok(keys);
-            }
-
-            let behind = self
-                .machines
-                .answering
-                .iter_mut()
-                .filter(|machine| machine.position == covered);
-            let calls =
-                Vec::from_iter(behind.map(|machine| machine.next_page(&self.node, &self.visit)));
-            let pages: Vec<_> = stream::iter(calls)
-                .buffer_unordered(PARALLEL_CALLS)
-                .collect()
-                .await;
-            self.pending.extend(pages.into_iter().flatten());
-            self.machines.check_coverage()?;
-        }
-    }
-}
 
 pub(super) async fn of_cluster(node: Node, prefix: Bytes) -> Result<Items, PairsError> {
     let mut machines = Machines::find(&node).await?;
     machines.check_coverage()?;
 
-    let keys = ClusterKeys {
+    let keys = ClusterKeys::new(
         node,
-        visit: Visit::List {
+        machines,
+        Visit::List {
             prefix: prefix.clone(),
         },
-        machines,
-        pending: BTreeSet::new(),
-    };
+    );
     let batches = stream::try_unfold(keys, |mut keys| async move {
         let batch = keys.next().await?;
         if batch.is_empty() {

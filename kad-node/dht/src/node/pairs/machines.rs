@@ -1,6 +1,6 @@
 //! Finds all storing nodes of a cluster, and asks them for pages of their pairs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
@@ -13,37 +13,42 @@ use crate::engine::pairs::{self, Page, Visit};
 use crate::{CallError, Node, NodeError};
 
 /// The nodes that are asked concurrently.
-pub(super) const PARALLEL_CALLS: usize = 64;
+const PARALLEL_CALLS: usize = 64;
+
+/// The keys that are handled together. Their values take at most 8 MiB.
+const BATCH_KEYS: usize = 128;
 
 /// A storing node, and the progress through its pairs.
-pub(super) struct Machine {
+struct Machine {
     contact: Contact<NodeAddress>,
     /// The last key that its pages have covered.
-    pub(super) position: Key,
-    pub(super) has_failed: bool,
+    position: Key,
+    has_failed: bool,
 }
 
 /// The storing nodes of a cluster.
 pub(super) struct Machines {
-    pub(super) answering: Vec<Machine>,
+    answering: Vec<Machine>,
     /// Their number, with the nodes that are absent or have failed.
-    nodes: usize,
+    pub(super) nodes: usize,
     k: usize,
 }
 
 impl Machine {
     /// The keys of the next page; none if the node fails.
-    pub(super) async fn next_page(&mut self, node: &Node, visit: &Visit) -> Vec<Key> {
-        let answer = self.call(node, visit.encode(self.position)).await;
-        let Some(page) = answer
-            .ok()
-            .and_then(|answer| Page::decode(&answer, self.position))
-        else {
-            self.has_failed = true;
+    async fn next_page(&mut self, node: &Node, visit: &Visit) -> Vec<Key> {
+        let Some(page) = self.page(node, visit, self.position).await else {
             return Vec::new();
         };
         self.position = page.last;
         page.keys
+    }
+
+    async fn page(&mut self, node: &Node, visit: &Visit, after: Key) -> Option<Page> {
+        let answer = self.call(node, visit.encode(after)).await;
+        let page = answer.ok().and_then(|answer| Page::decode(&answer, after));
+        self.has_failed |= page.is_none();
+        page
     }
 
     /// Repeats a failed call once, as a long list would otherwise lose its nodes one by one.
@@ -116,6 +121,29 @@ impl Machines {
         })
     }
 
+    /// Sends a visit of given keys to all nodes. Returns each key once for each node that names it.
+    pub(super) async fn ask_all(
+        &mut self,
+        node: &Node,
+        visit: &Visit,
+    ) -> Result<Vec<Key>, PairsError> {
+        let calls = Vec::from_iter(
+            self.answering
+                .iter_mut()
+                .map(|machine| machine.page(node, visit, Page::START)),
+        );
+        let pages: Vec<_> = stream::iter(calls)
+            .buffer_unordered(PARALLEL_CALLS)
+            .collect()
+            .await;
+        self.check_all_answer()?;
+        Ok(pages
+            .into_iter()
+            .flatten()
+            .flat_map(|page| page.keys)
+            .collect())
+    }
+
     /// Fails if the silent nodes are a majority of a replica set, which is all that a write needs.
     pub(super) fn check_coverage(&mut self) -> Result<(), PairsError> {
         // A read needs a majority too, so half of a small cluster is not enough.
@@ -136,6 +164,64 @@ impl Machines {
             });
         }
         Ok(())
+    }
+}
+
+/// The union of the keys of all storing nodes, in ascending order.
+pub(super) struct ClusterKeys {
+    pub(super) node: Node,
+    visit: Visit,
+    pub(super) machines: Machines,
+    /// Keys that were named and not returned yet: at most one page of each machine.
+    pending: BTreeSet<Key>,
+}
+
+impl ClusterKeys {
+    pub(super) fn new(node: Node, mut machines: Machines, visit: Visit) -> Self {
+        for machine in &mut machines.answering {
+            machine.position = Page::START;
+        }
+        Self {
+            node,
+            visit,
+            machines,
+            pending: BTreeSet::new(),
+        }
+    }
+
+    /// The next keys; none at the end.
+    pub(super) async fn next(&mut self) -> Result<Vec<Key>, PairsError> {
+        loop {
+            // No machine can name a key again that all of them have passed.
+            let positions = self
+                .machines
+                .answering
+                .iter()
+                .map(|machine| machine.position);
+            let covered = positions.min().unwrap_or(Page::END);
+            let keys = Vec::from_iter(
+                self.pending
+                    .extract_if(..=covered, |_| true)
+                    .take(BATCH_KEYS),
+            );
+            if !keys.is_empty() || covered == Page::END {
+                return Ok(keys);
+            }
+
+            let behind = self
+                .machines
+                .answering
+                .iter_mut()
+                .filter(|machine| machine.position == covered);
+            let calls =
+                Vec::from_iter(behind.map(|machine| machine.next_page(&self.node, &self.visit)));
+            let pages: Vec<_> = stream::iter(calls)
+                .buffer_unordered(PARALLEL_CALLS)
+                .collect()
+                .await;
+            self.pending.extend(pages.into_iter().flatten());
+            self.machines.check_coverage()?;
+        }
     }
 }
 
