@@ -220,7 +220,7 @@ pub(crate) async fn identify(
         Err(PeerErrorKind::Transport(error))
             if sockets.len() == 1 && error.downcast_ref() == Some(&QuicError::SelfDial) =>
         {
-            transport.local().clone()
+            transport.local()
         }
         result => result.map_err(|kind| peer.error(kind))?,
     };

@@ -197,6 +197,19 @@ async fn entries_of_the_shared_set_bypass_the_validator_only_in_a_closed_network
 }
 
 #[test]
+fn a_validator_sees_a_pair_that_has_ended_when_it_is_written_as_a_deletion() {
+    let writer = Keypair::from_secret(&[1; 32]);
+    let ttl = Duration::from_secs(60);
+    let mut pair =
+        kad_core::record::next_key_value(None, b"key", Some(b"value"), ttl, &rules(), NOW);
+    for (end, is_deletion) in [(UnixTime::default(), true), (NOW, true), (NOW + ttl, false)] {
+        pair.end = end;
+        let record = Record::key_value(&writer, &pair, &rules(), NOW).unwrap();
+        assert_eq!(to_entry(&record).is_deletion, is_deletion);
+    }
+}
+
+#[test]
 fn refused_records_are_remembered_up_to_a_limit() {
     let mut refused = RecentMarks::default();
     for mark in (0..2 * MAX_MARKS as u128).flat_map(|mark| [mark, mark]) {
