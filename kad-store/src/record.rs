@@ -2,7 +2,7 @@
 
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
-use kad_core::record::{RawRecord, ReplicaClass, Slot};
+use kad_core::record::{MAX_CLOCK_SKEW, RawRecord, ReplicaClass, Slot};
 use kad_core::{Duration, Kind, Record, RecordError, Rules, UnixTime};
 
 use crate::layout::ROW_BYTES;
@@ -94,11 +94,11 @@ impl StoredRecord {
     /// back.
     #[must_use]
     pub fn valid_at(&self, now: UnixTime) -> UnixTime {
-        let time = self
-            .raw
-            .issued()
-            .filter(|_| self.raw.is_postdated(now))
-            .unwrap_or(now);
+        let date = self.raw.date().filter(|&date| date > now + MAX_CLOCK_SKEW);
+        let time = match (date, self.raw.issued()) {
+            (Some(date), Some(issued)) => issued.max(date - MAX_CLOCK_SKEW),
+            _ => now,
+        };
         if self.lease_ttl.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone()
         {
             time.min(self.raw.expiry() - Duration::from_secs(1))

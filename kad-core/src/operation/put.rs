@@ -501,8 +501,13 @@ impl<A: Address> Put<A> {
             return self.read_and_retry(cx);
         }
 
+        // If a majority may be a cluster, then its absent nodes would outlast a version that expires.
         let refusal = Verdict::Refused(RecordError::NotACluster);
-        let is_permanence_refused = stored.refusals().any(|verdict| verdict == refusal);
+        let refusals = stored
+            .refusals()
+            .filter(|&verdict| verdict == refusal)
+            .count();
+        let is_permanence_refused = 2 * refusals >= stored.count.replication_factor.max(1);
         if self.record.expiry() == UnixTime::NEVER
             && matches!(self.draft, Draft::Pair { .. })
             && is_permanence_refused

@@ -229,7 +229,7 @@ impl From<PairsError> for Problem {
                 Self::new(Code::QuorumNotMet, error).with_hint(remedy(Reason::Unreachable))
             }
             PairsError::NotRepaired { .. } => Self::new(Code::Conflict, error)
-                .with_hint("try again when the nodes that were away are healthy; a repair runs at least once an hour"),
+                .with_hint("try again after the next repair, within an hour; a full node needs space for that first"),
             PairsError::UnknownNetworkKind => Self::new(Code::QuorumNotMet, error)
                 .with_hint("check that the bootstrap nodes are running, or give --network-kind"),
             PairsError::NotACluster => Self::new(Code::Conflict, error)

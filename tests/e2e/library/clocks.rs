@@ -382,3 +382,17 @@ fn a_postdated_version_that_no_peer_took_erases_no_write() {
         });
     }
 }
+
+#[test]
+fn a_pair_whose_version_is_ahead_of_its_date_is_not_hidden_by_a_clock_that_goes_back() {
+    testing::run(10, async |network| {
+        let node = start(&network, 1, cluster()).await.remove(0);
+        for offset in [500, 0] {
+            network.set_clock_offset(&node, offset);
+            node.put("key", "value").await.unwrap();
+        }
+
+        network.set_clock_offset(&node, -300);
+        assert_eq!(value_of(&node, "key").await.unwrap(), "value");
+    });
+}

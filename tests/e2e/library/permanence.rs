@@ -272,6 +272,30 @@ fn a_writer_of_another_kind_of_network_hides_a_permanent_version_for_good() {
 }
 
 #[test]
+fn one_node_of_another_kind_makes_no_deletion_of_a_cluster_expire() {
+    testing::run(22, async |network| {
+        let mut nodes = start(&network, 3, cluster()).await;
+        nodes[0].put("key", "old").wait_for_all().await.unwrap();
+        let _stray = start(
+            &network,
+            1,
+            Node::builder().network_kind(NetworkKind::Private),
+        )
+        .await;
+        network.crash(&nodes[2]).await;
+
+        let deleted = nodes[0].delete("key").await;
+        assert!(
+            matches!(deleted, Err(NodeError::Unconfirmed(_))),
+            "{deleted:?}"
+        );
+        pass(&network, 9 * DAY).await;
+        nodes[2] = network.restart(&nodes[2]).await.unwrap();
+        assert_eq!(value_of(&nodes[2], "key").await, None);
+    });
+}
+
+#[test]
 fn a_former_holder_gets_the_deletion_and_revives_nothing_once_tombstones_are_dropped() {
     testing::run(7, async |network| {
         let builder = with_k(3).network_kind(NetworkKind::Cluster);

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::outcome::QueryStats;
-use kad_core::record::{CLOCK_TOLERANCE, MAX_CLOCK_SKEW, Slot, reissue};
-use kad_core::{Key, Kind, QueryError, Read, Record, UnixTime};
+use kad_core::record::{CLOCK_TOLERANCE, Slot, reissue};
+use kad_core::{Key, Kind, QueryError, Read, UnixTime};
 
 use super::machines::{ClusterKeys, Machines};
 use super::{ListedPair, PairsError};
@@ -99,10 +99,8 @@ async fn read_local(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeErr
 
     // A lease ends while its node is off or has no peers, and is then signed again.
     let rules = node.rules();
-    let time = stored
-        .valid_at(now)
-        .max(stored.raw.date().unwrap_or_default() - MAX_CLOCK_SKEW);
-    let mut record = Record::verify(stored.raw, rules, time)?;
+    let lease_ttl = stored.lease_ttl;
+    let mut record = stored.verify(rules, now)?;
     if !record.is_live(now) {
         record = reissue(&record, &node.inner.signers, rules, now).unwrap_or(record);
     }
@@ -114,9 +112,7 @@ async fn read_local(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeErr
         is_confirmed: false,
     };
     // The store counts the TTL of a lease from its own write, which follows the signature.
-    let has_no_ttl = stored
-        .lease_ttl
-        .is_some_and(|ttl| ttl + CLOCK_TOLERANCE >= rules.max_ttl);
+    let has_no_ttl = lease_ttl.is_some_and(|ttl| ttl + CLOCK_TOLERANCE >= rules.max_ttl);
     Ok(listed(&newest, now).map(|listed| ListedPair {
         expires: listed.expires.filter(|_| !has_no_ttl),
         ..listed
