@@ -164,17 +164,21 @@ impl Clocks {
     }
 
     /// The clock that is furthest ahead among this node and the latest [`PINGS_AT_ONCE`] readings.
-    /// Strangers may lie, so in an open network the median stands for all contacts.
+    /// Strangers may lie, so in an open network their median stands for these readings.
     pub(crate) fn latest(&self, now: Now, kind: NetworkKind) -> UnixTime {
+        let mut offsets = [0; PINGS_AT_ONCE];
+        for (offset, reading) in offsets.iter_mut().zip(self.readings.iter().rev()) {
+            *offset = reading.skew.saturating_sub(skew(now)) / 1000;
+        }
+        let known = &mut offsets[..self.readings.len().min(PINGS_AT_ONCE)];
+        known.sort_unstable();
+
         let offset = if kind.is_trusted() {
-            let recent = self.readings.iter().rev().take(PINGS_AT_ONCE);
-            recent
-                .map(|reading| reading.skew.saturating_sub(skew(now)) / 1000)
-                .max()
+            known.last()
         } else {
-            self.median(now)
+            known.get(known.len() / 2)
         };
-        time_at(now, offset.unwrap_or(0).max(0))
+        time_at(now, offset.map_or(0, |&offset| offset.max(0)))
     }
 
     /// Whether the [latest](Self::latest) clock signs records that this node refuses.
@@ -440,6 +444,16 @@ mod tests {
         assert_eq!(clocks.offset(now(9, 0), 7), Some(900));
         assert_eq!(clocks.offset(now(9, 0), 8), None);
         assert_eq!(read([900; 4]).offset(now(9, 0), 5), None);
+    }
+
+    #[test]
+    fn one_round_of_pings_decides_whether_the_clock_may_be_behind() {
+        let corrected = read([900; 20].into_iter().chain([0; PINGS_AT_ONCE]));
+        assert!(!corrected.may_be_behind(now(99, 0), NetworkKind::Open));
+
+        let one_ahead = read([0, 900, 0]);
+        assert!(one_ahead.may_be_behind(now(9, 0), NetworkKind::Cluster));
+        assert!(!one_ahead.may_be_behind(now(9, 0), NetworkKind::Open));
     }
 
     #[test]

@@ -109,11 +109,10 @@ impl<A: Address> Kademlia<A> {
     /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn
     /// their clocks if too few are known.
     pub(super) fn check_clock(&mut self) {
-        // The clocks of the contacts may have been corrected together with this node's clock.
-        if self
-            .clocks
-            .may_be_behind(self.now, self.config.network_kind)
-        {
+        // The clocks of the contacts may have been corrected together with this node's clock. A
+        // holder has to learn that before it gives up a postdated record.
+        let kind = self.config.network_kind;
+        if self.holder_id().is_some() && self.clocks.may_be_behind(self.now, kind) {
             self.read_clocks();
         }
 
