@@ -7,10 +7,11 @@
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::time::Duration;
 
 use kad_node::net::WireAddress;
 use kad_node::peers::{Access, Applicant, PeerRule};
-use kad_node::{Builder, Keypair, Node, NodeError, NodeId, identity};
+use kad_node::{Builder, Keypair, Node, NodeError, NodeId, QueryError, identity};
 use tokio::sync::watch;
 
 /// The stake with which a peer may route lookups and hold records.
@@ -89,7 +90,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     println!("without a stake: {}", refused.err().ok_or("not refused")?);
 
     stakes.set(nodes[3].id(), FULL_STAKE);
-    let pong = nodes[3].ping(first).await?;
-    println!("with a stake again: an answer in {:.1?}", pong.rtt);
+    let mut pong = nodes[3].ping(first.clone()).await;
+    // A refusal from before the change may still be in flight, and closes the shared connection.
+    if matches!(pong, Err(NodeError::Query(QueryError::NotAdmitted))) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        pong = nodes[3].ping(first).await;
+    }
+    println!("with a stake again: an answer in {:.1?}", pong?.rtt);
     Ok(())
 }
