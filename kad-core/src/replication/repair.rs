@@ -68,14 +68,14 @@ impl<A: Address> Planner<'_, A> {
         }
         let count = REPAIR_PEERS.max(if thorough { self.k } else { 0 });
         // The ids of one subnet can lie in every segment, and would each claim to cover some
-        // of them.
+        // of them. Their answers alone must not end a repair, so all rounds run.
         let contacts = self.table.contacts().map(|entry| entry.contact);
-        let is_wide = thorough && holders::count(contacts, self.kind) < self.table.len();
+        let is_wide = holders::count(contacts, self.kind) < self.table.len();
         let mut rounds: Vec<_> = (0..count)
             .map(|_| self.round(&segments, &mut chosen, is_wide))
             .collect();
         let spare = rounds.split_off(REPAIR_PEERS);
-        AntiEntropy::new(self.kind, rounds, thorough)
+        AntiEntropy::new(self.kind, rounds, thorough || is_wide)
             .or_else(spare)
             .with_substitutes(self.substitutes(&segments))
     }

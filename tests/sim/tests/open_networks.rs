@@ -440,6 +440,32 @@ fn liars_at_one_address_that_report_no_difference_do_not_block_repair() {
 }
 
 #[test]
+fn liars_in_one_subnet_do_not_delay_a_periodic_repair() {
+    check(1..=12, |seed| {
+        let mut world = honest_network(seed, 5);
+        let attack = Attack {
+            site: Site::Shared(0),
+            is_aimed: true,
+            ..ONE_ADDRESS
+        };
+        let file = attack.begin(&mut world);
+        store_in_bulk(&mut world, 0, &file, false);
+        let extend_ttl = Command::ExtendTtl {
+            keys: file.iter().map(Record::key).collect(),
+            replicas: ReplicaClass::Chunk,
+            expiry: world.now().unix + 24 * HOUR,
+        };
+        let _: outcome::StoredMany<_> = world.ask(0, extend_ttl).0.unwrap();
+        world.run_for(HOUR);
+
+        // The node keeps running, so its next repair is not the first repair of a new node.
+        world.clear_store(1);
+        world.run_for(HOUR);
+        attack.assert_safe(&mut world, &file, "after one repair");
+    });
+}
+
+#[test]
 fn sybil_clusters_at_the_lowest_leased_keys_do_not_stop_republishing() {
     check([1], |seed| {
         let mut world = honest_network(seed, 200);
