@@ -78,13 +78,15 @@ pub(crate) enum Agreement {
 pub(crate) struct Clocks {
     readings: Vec<Reading>,
     /// Contacts to PING after all clocks were dropped.
-    pings_due: usize,
+    pings_due: u8,
     /// PINGs in flight for which operations wait.
     pub(crate) awaited: u8,
     /// The end of the [`DISTRUST_PERIOD`].
     trusted_from: Instant,
     /// Whether the wall clock has jumped ahead since the start.
     has_jumped: bool,
+    /// The start, or the last input before the wall clock was last set back.
+    set_back_at: Instant,
     warned: bool,
 }
 
@@ -97,6 +99,7 @@ impl Clocks {
             awaited: 0,
             trusted_from: now + DISTRUST_PERIOD,
             has_jumped: false,
+            set_back_at: now,
             warned: false,
         }
     }
@@ -110,18 +113,31 @@ impl Clocks {
             self.has_jumped = true;
             if !self.readings.is_empty() {
                 self.readings.clear();
-                self.pings_due = MAX_CLOCKS;
+                self.pings_due = MAX_CLOCKS as u8;
             }
         }
-        ahead < -JUMP_THRESHOLD * 1000
+
+        let was_set_back = ahead < -JUMP_THRESHOLD * 1000;
+        if was_set_back {
+            self.set_back_at = before.monotonic;
+        }
+        was_set_back
+    }
+
+    /// Whether a version may have been written before this node has stored its postdated records,
+    /// which it has done before its start or before its clock went back.
+    pub(crate) fn may_precede_correction(&self, version: u64, now: Now) -> bool {
+        // Both times are rounded to seconds.
+        let elapsed = now.monotonic.since(self.set_back_at) + Duration::from_secs(1);
+        UnixTime::from_micros(version) < now.unix - elapsed
     }
 
     /// The number of contacts to PING now only for their clocks.
     pub(crate) fn take_pings(&mut self) -> usize {
-        let some = self.pings_due.min(PINGS_AT_ONCE);
+        let some = self.pings_due.min(PINGS_AT_ONCE as u8);
         self.pings_due -= some;
         // No record is removed before one clock is known.
-        some.max(usize::from(self.readings.is_empty()))
+        usize::from(some).max(usize::from(self.readings.is_empty()))
     }
 
     /// Whether all these contacts have to be read for an [offset](Self::offset).

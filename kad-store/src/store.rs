@@ -544,6 +544,16 @@ impl Store {
         let (Some(old), Some(rules)) = (old, &self.rules) else {
             return verdict;
         };
+
+        // If this clock is behind, the new version would expire before the version that it replaces.
+        let may_be_behind = || {
+            put.latest_clock != UnixTime::NEVER
+                && rules.is_postdated(old, self.totals.now())
+                && !rules.is_postdated(old, put.latest_clock)
+        };
+        if verdict == Verdict::Stored && put.record.expiry() < old.expiry() && may_be_behind() {
+            return Verdict::Refused(RecordError::Expired);
+        }
         if verdict == Verdict::Stored
             || !corrects_date(old, put.record, rules, self.totals.now(), put.latest_clock)
         {

@@ -8,7 +8,7 @@ use crate::driver::output::Origin;
 use crate::limits::source::Source;
 use crate::operation::Reply;
 use crate::protocol::message::{FindValue, StoreEntry};
-use crate::record::Slot;
+use crate::record::{REDATED_VERSION, Slot};
 use crate::replication::EXPIRY_INTERVAL;
 use crate::slab::Handle;
 use crate::{
@@ -124,12 +124,22 @@ impl<A: Address> Kademlia<A> {
         let mut records = entries.iter().flat_map(|entry| &entry.record);
         let needs_all_clocks = !matches!(purpose, Purpose::Redated)
             && records.any(|record| record.kind().has_one_version());
-        let latest_clock =
-            if needs_all_clocks && (self.is_cut_off() || self.absent_nodes().next().is_some()) {
-                UnixTime::NEVER
-            } else {
-                self.clocks.latest(self.now, self.config.network_kind)
-            };
+        // A repair or a republication may bring the predecessor of a postdated version.
+        let mut records = entries.iter().flat_map(|entry| &entry.record);
+        let may_be_predecessor = records.any(|record| {
+            record.issued().is_some()
+                && record.version() != REDATED_VERSION
+                && self
+                    .clocks
+                    .may_precede_correction(record.version(), self.now)
+        });
+        let latest_clock = if may_be_predecessor
+            || needs_all_clocks && (self.is_cut_off() || self.absent_nodes().next().is_some())
+        {
+            UnixTime::NEVER
+        } else {
+            self.clocks.latest(self.now, self.config.network_kind)
+        };
         self.ask_store(
             purpose,
             StoreOp::Put {

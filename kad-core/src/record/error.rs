@@ -53,7 +53,7 @@ impl fmt::Display for RecordError {
             Self::BadKeyLength => "a key must have 1 to 1024 bytes",
             Self::WrongKey => "the value does not hash to the key",
             Self::BadSignature => "the signature does not verify",
-            Self::Expired => "the record has expired",
+            Self::Expired => "the record has expired, or a clock is wrong",
             Self::BadTtl => "the network does not allow this TTL",
             Self::FromTheFuture => "the record was issued in the future",
             Self::Denied => "the node's policy denies the record",

@@ -396,3 +396,55 @@ fn a_pair_whose_version_is_ahead_of_its_date_is_not_hidden_by_a_clock_that_goes_
         assert_eq!(value_of(&node, "key").await.unwrap(), "value");
     });
 }
+
+#[test]
+fn repair_does_not_undo_the_writes_of_a_majority_whose_clocks_were_ahead() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Private] {
+        testing::run(11, async |network| {
+            let nodes = start(&network, 3, Node::builder().network_kind(kind)).await;
+            let set_clocks = async |offset| {
+                for node in &nodes[1..] {
+                    network.set_clock_offset(node, offset);
+                }
+                network.sleep(MINUTE / 2).await;
+            };
+            for key in ["replaced", "deleted"] {
+                nodes[0].put(key, "old").wait_for_all().await.unwrap();
+            }
+
+            set_clocks(900).await;
+            nodes[1].put("replaced", "new").await.unwrap();
+            nodes[1].delete("deleted").await.unwrap();
+            set_clocks(0).await;
+            repair(&nodes).await;
+
+            pass(&network, 9 * DAY).await;
+            assert_eq!(
+                value_of(&nodes[0], "replaced").await.unwrap(),
+                "new",
+                "{kind}"
+            );
+            assert_eq!(value_of(&nodes[0], "deleted").await, None, "{kind}");
+        });
+    }
+}
+
+#[test]
+fn a_majority_whose_clocks_are_behind_acknowledges_no_deletion_that_has_expired() {
+    testing::run(12, async |network| {
+        let nodes = start(
+            &network,
+            3,
+            Node::builder().network_kind(NetworkKind::Private),
+        )
+        .await;
+        nodes[0].put("key", "value").await.unwrap();
+        pass(&network, 12 * DAY).await;
+
+        for node in &nodes[1..] {
+            network.set_clock_offset(node, -10 * 86_400);
+        }
+        network.sleep(MINUTE / 2).await;
+        assert_names_clock(nodes[1].delete("key").await);
+    });
+}
