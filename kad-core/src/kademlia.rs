@@ -230,7 +230,7 @@ impl<A: Address> Kademlia<A> {
             Input::SetMode { client_mode } => self.set_mode(client_mode),
             Input::Repair => self.repair_urgently(),
             Input::SetLeaving { is_leaving } => self.set_leaving(is_leaving),
-            Input::Forget { id } => self.forget(id),
+            Input::Forget { id } => self.on_departed(id),
             Input::Exclude { id } => self.exclude(id),
             Input::SetJoining { is_joining } => self.set_joining(is_joining),
             Input::SetBootstrapNodes { ids } => self.set_bootstrap_nodes(ids),

@@ -109,7 +109,7 @@
 //! | what | limit | when reached |
 //! |---|---|---|
 //! | contacts of a bucket, and their replacements | [`TableConfig`](crate::routing::table::TableConfig) | the new contact becomes a replacement, and the oldest is pinged; the oldest replacement is dropped |
-//! | contacts of a subnet | [`SubnetLimits`](crate::routing::table::SubnetLimits) | [`RejectReason::Diversity`](crate::routing::table::RejectReason) |
+//! | contacts of a subnet | [`SubnetLimits`](crate::routing::table::SubnetLimits) | they get [only free slots](crate::routing::table::RoutingTable::surplus) |
 //! | queries of the application | [`Config::max_queries`] | [`QueryError::TooMany`] |
 //! | queries, with read repairs and writes that continue in the background | twice [`Config::max_queries`] | the repair is skipped, the write is cancelled |
 //! | requests of a lookup in flight | [`Config::alpha`] a path; k near the target and when no response brings progress | the others wait |

@@ -78,6 +78,8 @@ pub(crate) struct LookupConfig {
     pub(crate) order: NetworkKind,
     /// The number of first nodes in that order that may become results if others refuse a record.
     pub(crate) reach: usize,
+    /// Whether only nodes that store records are results.
+    pub(crate) wants_holders: bool,
 }
 
 impl LookupConfig {
@@ -97,6 +99,7 @@ impl LookupConfig {
             median_rtt: Duration::ZERO,
             order: NetworkKind::Cluster,
             reach: usize::MAX,
+            wants_holders: false,
         }
     }
 }
@@ -141,6 +144,8 @@ pub(crate) struct Lookup<A> {
     /// The number of closest candidates that are asked concurrently, although they may be more than
     /// the results.
     ahead: usize,
+    /// The number of peers that were [skipped](Self::skip_non_storing).
+    skipped: usize,
 }
 
 /// The progress of one path.
@@ -174,6 +179,7 @@ impl<A: Address> Lookup<A> {
             check: PathCheck::new(),
             is_asking_one: false,
             ahead: 0,
+            skipped: 0,
         };
         for seed in seeds {
             if config.max_paths > 1 {
@@ -446,6 +452,25 @@ impl<A: Address> Lookup<A> {
         self.shortlist.settle();
     }
 
+    /// A peer has answered that it stores nothing, so it takes no place among the holders. A node
+    /// that is looked up by its id stays a result.
+    pub(crate) fn skip_non_storing(&mut self, id: NodeId) {
+        let is_skipped = self.config.wants_holders
+            && self.skipped < MAX_SKIPPED
+            && self.has_answered(id)
+            && id.to_key() != self.target();
+        if is_skipped {
+            self.skipped += 1;
+            self.shortlist.extend_reach();
+            self.exclude(id);
+        }
+    }
+
+    /// Whether any peer has answered, also if it stores nothing.
+    pub(crate) fn has_responses(&self) -> bool {
+        self.skipped > 0 || self.results().next().is_some()
+    }
+
     /// The response is late: another peer is asked as well, but the response still counts.
     pub(crate) fn on_late(&mut self, id: NodeId) {
         if let Some(candidate) = self.shortlist.get_mut(id)
@@ -547,6 +572,10 @@ const BITS_PER_HOP: u64 = 5;
 /// The fewest peers among which late responses are compared with timely responses. A smaller sample
 /// is not evidence.
 pub(crate) const MIN_LATE_PEERS: usize = 4;
+
+/// The most peers that a lookup skips because they store nothing. Its seeds and the responses of
+/// honest peers name fewer such peers. Further peers take places, so made-up ids cannot prolong it.
+const MAX_SKIPPED: usize = 96;
 
 /// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.
 pub(crate) const MAX_PATHS: usize = 8;

@@ -40,7 +40,7 @@ use crate::protocol::message::{MAX_CLOSER, Response};
 use crate::query::outcome::QueryStats;
 use crate::query::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::query::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
-use crate::quorum::{Vote, Voters};
+use crate::quorum::{Reason, Vote, Voters};
 use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Event, Instant, NodeId, QueryError, QueryId, StoreReply};
@@ -170,13 +170,22 @@ impl<A: Address> Query<A> {
         response: Response<A>,
         is_alive: impl Fn(&Contact<A>) -> bool,
     ) -> Result<(), InvalidResponse> {
+        let stores_nothing = response.sender_stores() == Some(false);
         let update = self.task.as_dyn_mut().on_response(from, response)?;
         if let Some(voters) = self.voters() {
-            voters.insert(from, Vote::Pending);
+            let vote = if stores_nothing {
+                Vote::No(Reason::StoresNothing)
+            } else {
+                Vote::Pending
+            };
+            voters.insert(from, vote);
         }
         if let Some(lookup) = &mut self.lookup {
             let closer = update.closer.into_iter().take(MAX_CLOSER);
             lookup.on_response(from, closer.filter(is_alive));
+            if stores_nothing {
+                lookup.skip_non_storing(from.id);
+            }
             if update.is_excluded {
                 lookup.exclude(from.id);
             }

@@ -16,8 +16,9 @@
 //!
 //! A node that fails or refuses during an operation still counts towards N. A node of a
 //! [cluster](crate::NetworkKind::Cluster) counts until it has left or is forgotten. In other
-//! networks a node counts until it says that it stops, or has left the routing table. Nodes that do
-//! not store the kind of record lower N only if the lookup can reach all known nodes.
+//! networks a node counts until it says that it stops, or has left the routing table. Nodes that store
+//! nothing do not count. Nodes that lack the kind of record lower N only if the lookup can reach all
+//! known storing nodes.
 //!
 //! The local store is a quorum only on a node that is *alone*: each of its contacts and bootstrap
 //! nodes stores nothing or has said that it stops, and no storing peer has vanished within the last

@@ -89,6 +89,9 @@ const NETWORK_KIND_FLAGS: u8 = 0x06;
 const FLAG_PRIVATE_NETWORK: u8 = 0x02;
 const FLAG_CLUSTER: u8 = 0x04;
 
+/// The sender of a PONG or of NODES stores nothing for others.
+const FLAG_STORES_NOTHING: u8 = 0x08;
+
 /// The sender of a STORE passes on the records of other nodes.
 const FLAG_PASSED_ON: u8 = 2;
 
@@ -294,7 +297,7 @@ impl Codec {
         now: UnixTime,
         response: &Response<A>,
     ) -> Result<Bytes, EncodeError> {
-        let flags = match response {
+        let mut flags = match response {
             Response::Values { coverage, .. } => COVERAGES
                 .iter()
                 .find(|(_, known)| known == coverage)
@@ -306,6 +309,11 @@ impl Codec {
             },
             _ => 0,
         };
+        if let Response::Pong { stores: false, .. } | Response::Nodes { stores: false, .. } =
+            response
+        {
+            flags |= FLAG_STORES_NOTHING;
+        }
         let mut body = BodyWriter::new(responses::kind(response), flags, INITIAL_CAPACITY);
         responses::write(&mut body, now, response)?;
         let peer_record = responses::peer_record(now, response)?;
@@ -333,6 +341,9 @@ impl Codec {
         let (header, mut body) = body::open(&frame)?;
         let mut cx = Context::new(self, now, &frame);
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
+        if let Response::Pong { stores, .. } | Response::Nodes { stores, .. } = &mut response {
+            *stores = header.flags & FLAG_STORES_NOTHING == 0;
+        }
         let [extension, software] =
             body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION])?;
         if let Response::Values { coverage, .. } = &mut response

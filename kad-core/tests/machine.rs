@@ -378,10 +378,12 @@ fn answer_except(
                         observed: 0,
                         version: None,
                         network_kind: kad_core::NetworkKind::Open,
+                        stores: true,
                     },
                     _ => Response::Nodes {
                         closer: Vec::new(),
                         peer_record: None,
+                        stores: true,
                     },
                 };
                 Input::Response {
@@ -452,6 +454,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
                             observed: 0,
                             version: None,
                             network_kind: kad_core::NetworkKind::Open,
+                            stores: true,
                         },
                         Request::Store { .. } => {
                             repairs += 1;

@@ -80,6 +80,7 @@ fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
                     observed: 0,
                     version: None,
                     network_kind: kad_core::NetworkKind::Open,
+                    stores: true,
                 };
                 machine.handle(
                     now(n.into()),
@@ -193,6 +194,7 @@ fn unexpected_responses_allocate_nothing() {
         let response = Response::Nodes {
             closer: Vec::new(),
             peer_record: None,
+            stores: true,
         };
         let id = RequestId(id << 20);
         machine.handle(

@@ -101,7 +101,9 @@ pub(crate) async fn sample(node: &Node, block: u32) -> Result<usize, NodeError> 
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
-    let plain = Node::builder().listen("127.0.0.1:0".parse()?);
+    let plain = Node::builder()
+        .network("cells example")
+        .listen("127.0.0.1:0".parse()?);
     let mut nodes = vec![plain.clone().spawn().await?];
     let known = nodes[0].local().address.sockets()[0];
     for number in 1..6 {

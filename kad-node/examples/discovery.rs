@@ -55,11 +55,16 @@ async fn call(
 async fn main() -> Result<(), Box<dyn Error>> {
     let here = "127.0.0.1:0".parse()?;
     let protocol = Protocol::new("shouting/1")?;
-    let first = Node::builder().listen(here).spawn().await?;
+    let first = Node::builder()
+        .network("discovery example")
+        .listen(here)
+        .spawn()
+        .await?;
     let known = first.local().address.sockets()[0];
     let mut workers = Vec::new();
     for _ in 0..3 {
         let worker = Node::builder()
+            .network("discovery example")
             .listen(here)
             .bootstrap(known)
             .spawn()
@@ -77,6 +82,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     workers[0].shutdown().await?;
 
     let client = Node::builder()
+        .network("discovery example")
         .listen(here)
         .bootstrap(known)
         .spawn()

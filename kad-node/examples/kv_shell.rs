@@ -30,7 +30,9 @@ pub(crate) async fn execute(node: &Node, line: &str) -> Result<String, NodeError
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
-    let mut builder = Node::builder().listen("127.0.0.1:0".parse()?);
+    let mut builder = Node::builder()
+        .network("kv_shell example")
+        .listen("127.0.0.1:0".parse()?);
     if let Some(peer) = std::env::args().nth(1) {
         builder = builder.bootstrap(peer.parse::<kad_node::Peer>()?);
     }

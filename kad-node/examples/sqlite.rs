@@ -157,11 +157,13 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 
     let first = Node::builder()
+        .network("sqlite example")
         .listen("127.0.0.1:0".parse()?)
         .store(open("first")?)
         .spawn()
         .await?;
     let second = Node::builder()
+        .network("sqlite example")
         .listen("127.0.0.1:0".parse()?)
         .bootstrap(first.local().address.sockets()[0])
         .store(open("second")?)

@@ -10,9 +10,14 @@ use kad_node::net::WireAddress;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let here = "127.0.0.1:0".parse()?;
-    let ada = Node::builder().listen(here).spawn().await?;
+    let ada = Node::builder()
+        .network("two_nodes example")
+        .listen(here)
+        .spawn()
+        .await?;
     let there = ada.local().address.sockets()[0];
     let ben = Node::builder()
+        .network("two_nodes example")
         .listen(here)
         .bootstrap(there)
         .spawn()

@@ -10,19 +10,19 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   restart: on-failure
 
-# No port is published, so only these containers can join.
+# No port is published, so only these containers can join. Give each deployment a network name of its own.
 services:
   one:
     <<: *node
-    command: run --network-kind cluster --replication-factor 3 --parity none --bootstrap two:4000,three:4000 --mode server
+    command: run --network compose-example --network-kind cluster --replication-factor 3 --parity none --bootstrap two:4000,three:4000 --mode server
     volumes: ["one:/data"]
   two:
     <<: *node
-    command: run --network-kind cluster --replication-factor 3 --parity none --bootstrap one:4000,three:4000 --mode server
+    command: run --network compose-example --network-kind cluster --replication-factor 3 --parity none --bootstrap one:4000,three:4000 --mode server
     volumes: ["two:/data"]
   three:
     <<: *node
-    command: run --network-kind cluster --replication-factor 3 --parity none --bootstrap one:4000,two:4000 --mode server
+    command: run --network compose-example --network-kind cluster --replication-factor 3 --parity none --bootstrap one:4000,two:4000 --mode server
     volumes: ["three:/data"]
 
 volumes:

@@ -22,7 +22,7 @@
 //! | [`Api::router`] | `/v1` and `/metrics` | a Unix socket, or calls in memory |
 //! | [`Api::authenticated_router`] | the same routes with a token, and the dashboard | TCP |
 //! | [`Api::gateway_router`] | files, directories and names by path | browsers and download tools, on another port |
-//! | [`Api::metrics_router`] | `/metrics` and `/health` | monitoring |
+//! | [`Api::metrics_router`] | `/metrics`, `/health`, `/livez` and `/readyz` | monitoring |
 
 mod access;
 mod content;
@@ -42,7 +42,6 @@ mod tunnels;
 mod turns;
 pub(crate) mod types;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -65,7 +64,7 @@ use self::tunnels::Tunnels;
 use self::turns::Queues;
 use self::types::Leaving;
 pub use self::types::{Code, MissingReplicas, Problem, Replicas, Timestamp};
-use crate::{AppNode, ModePolicy};
+use crate::{AppNode, ModePolicy, Peer};
 
 /// The OpenAPI 3.1 document of the API, in JSON. A test generates it from the module `types`.
 pub const OPENAPI: &str = include_str!("../openapi.json");
@@ -93,7 +92,7 @@ pub struct ApiOptions {
     /// The configured mode, which the status explains. Default automatic.
     pub mode: ModePolicy,
     /// The configured external address, which the status explains.
-    pub external_address: Option<SocketAddr>,
+    pub external_address: Option<Peer>,
 }
 
 impl ApiOptions {
@@ -132,7 +131,7 @@ impl ApiOptions {
 
     /// Sets `external_address`.
     #[must_use]
-    pub fn external_address(self, external_address: impl Into<Option<SocketAddr>>) -> Self {
+    pub fn external_address(self, external_address: impl Into<Option<Peer>>) -> Self {
         Self {
             external_address: external_address.into(),
             ..self
@@ -186,7 +185,7 @@ impl Api {
 
     /// The API without authentication.
     pub fn router(&self) -> Router {
-        self.finish(routes::all(self))
+        self.finish(routes::all(self).merge(routes::probes()))
     }
 
     /// The API for clients with a bearer token, and the dashboard at `/`. It refuses other host
@@ -194,10 +193,11 @@ impl Api {
     pub fn authenticated_router(&self, access: ApiAccess) -> Router {
         let hosts = access.hosts.clone();
         let public = routes::without_token()
+            .merge(routes::probes())
             .merge(dashboard::files())
             .method_not_allowed_fallback(error::unknown_method)
             .with_state(self.clone());
-        let with_token = self.router().layer(from_fn_with_state(
+        let with_token = self.finish(routes::all(self)).layer(from_fn_with_state(
             (self.clone(), Arc::new(access)),
             access::check_token,
         ));
@@ -214,7 +214,8 @@ impl Api {
             .layer(from_fn_with_state(hosts, access::check_host))
     }
 
-    /// `/metrics` and `/health` without authentication. It refuses other host names.
+    /// `/metrics`, `/health`, `/livez` and `/readyz` without authentication. It refuses other
+    /// host names.
     pub fn metrics_router(&self, hosts: Hosts) -> Router {
         self.finish(routes::monitoring())
             .layer(from_fn_with_state(hosts, access::check_host))

@@ -12,9 +12,6 @@ pub(crate) use self::cache::RowCache;
 use crate::tables::{Tables, after};
 use crate::{Pair, StoreError, Table};
 
-/// The longest key of a row in bytes.
-const MAX_KEY_BYTES: usize = 73;
-
 /// Changed rows; `None` removes a row.
 pub(crate) type MetaChanges = BTreeMap<Bytes, Option<Bytes>>;
 
@@ -38,6 +35,9 @@ pub struct Meta<'a> {
 }
 
 impl Meta<'_> {
+    /// The longest key of a row in bytes.
+    pub const MAX_KEY_BYTES: usize = 73;
+
     /// In an update, the [time](crate::Store::set_time) of the store. For a reader, the Unix epoch.
     #[must_use]
     pub const fn now(&self) -> UnixTime {
@@ -95,7 +95,7 @@ impl Meta<'_> {
         start_after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
-        let end = [prefix, &[u8::MAX; MAX_KEY_BYTES + 1]].concat();
+        let end = [prefix, &[u8::MAX; Meta::MAX_KEY_BYTES + 1]].concat();
         let start =
             start_after.map_or_else(|| prefix.to_vec(), |rest| after(&[prefix, rest].concat()));
         let start = start.min(end.clone());
@@ -132,7 +132,10 @@ impl Meta<'_> {
     /// If the key is longer than 73 bytes.
     pub fn insert(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let key = key.into();
-        assert!(key.len() <= MAX_KEY_BYTES, "the key of a row is too long");
+        assert!(
+            key.len() <= Self::MAX_KEY_BYTES,
+            "the key of a row is too long"
+        );
         self.changes.insert(key, Some(value.into()));
     }
 

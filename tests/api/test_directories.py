@@ -5,6 +5,7 @@ import os
 import random
 import stat
 import zipfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -147,3 +148,29 @@ def test_a_file_that_grows_sends_little_of_its_tree_again(network: Network, work
     )
     # A change costs a few stripes, however small the tree is.
     assert sent[0] > size and sent[1] <= max(size / 10, 15 * MB) and padding <= 0.1
+
+
+@pytest.fixture
+def exfat(work: Path) -> Iterator[Path]:
+    """An empty exFAT file system, which has no links and refuses some names."""
+    if not (Path("/dev/fuse").exists() and Path("/dev/loop-control").exists()):
+        pytest.skip("needs FUSE and loop devices")
+    image, mounted = work / "exfat.img", work / "exfat"
+    mounted.mkdir()
+    run("truncate", "--size=32M", image)
+    run("mkfs.exfat", image)
+    run("mount", "-t", "exfat-fuse", "-o", "loop", image, mounted)
+    yield mounted
+    run("umount", mounted)
+
+
+def test_exfat_gets_all_entries_that_it_can_hold(network: Network, tree: Path, exfat: Path) -> None:
+    write_tree(tree, {"what?": "", "shared/file": "content"})
+    (tree / "shared").chmod(0o1777)
+    node = network.start()
+    key = node.command("file", "put", tree)["key"]
+
+    restored = node.command("file", "get", key, "--extract", exfat / "copy", status=1)
+    left_out = {Path(problem["path"]).name for problem in restored["problems"] if "left out" in problem["detail"]}
+    assert left_out == {"link", "dangling", "what?"}
+    run("diff", "-r", *(f"--exclude={name}" for name in left_out), tree, exfat / "copy")

@@ -8,6 +8,7 @@ mod calls;
 mod clocks;
 mod connecting;
 mod crawl;
+mod deployments;
 mod docs;
 mod examples;
 mod failures;

@@ -133,3 +133,34 @@ async def test_a_member_cannot_stop_a_starting_member_by_claiming_a_second_proce
     warning = await asyncio.to_thread(server.errors.wait, lambda line: "without proof" in line, TIMEOUT_SECONDS)
     assert warning and member.identity.id.hex() in warning[1], server.said()
     assert (await family.kad("ping", "server"))["version"]
+
+
+async def test_the_entries_of_a_thief_leave_the_members_neither_unequal_nor_full(family: Family) -> None:
+    certificates, removals, purges = 0, 4, 5
+    join_file, home = family.directory / "home.join", str(family.directory / "home")
+    await family.kad("member", "add", "home", "--out", str(join_file))
+    family.start(1, "--join", str(join_file), "--data", home)
+    thief = await family.add("laptop", "--no-store")
+    await family.kad("status", "--wait")
+
+    async def send(connection: Connection, collection: int, payloads: list[bytes]) -> set[int]:
+        entries = [wire.Entry(thief.entry(collection, payload).on_wire(3600)) for payload in payloads]
+        return {verdict for verdict, _ in (await connection.request(wire.Store(entries))).verdicts}
+
+    connections = [await Connection.open(node.socket, thief.identity, thief.network) for node in family.nodes]
+    await asyncio.gather(*map(thief.introduce, connections))
+    # Each member gets other entries, up to the quota.
+    addresses = [[f"127.66.{member}.{host}:4000".encode() for host in range(1, 17)] for member in (0, 1)]
+    await asyncio.gather(*map(send, connections, [certificates] * 2, addresses))
+    assert await send(connections[0], removals, [bytes([number]) * 2000 for number in range(64)]) == {
+        wire.Verdict.STORED
+    }
+    assert await send(connections[0], purges, [bytes.fromhex(family.nodes[1].id)]) == {wire.Verdict.REFUSED}
+    await asyncio.gather(*(connection.end() for connection in connections))
+
+    await family.kad("member", "revoke", "laptop")
+    await family.kad("status", "--wait")
+    used = (await family.command("status", "--wait", "--data", home))["storage_used_bytes"]
+    await asyncio.sleep(2)
+    await family.kad("member", "restore", "laptop", "--at", "1s", "--remove-later")
+    assert (await family.command("status", "--wait", "--data", home))["storage_used_bytes"] < used - 64 * 2000

@@ -43,7 +43,7 @@ def value_of(name):
 
 @contextlib.asynccontextmanager
 async def nautilus(first):
-    async with Node.start(listen="127.0.0.1:0", bootstrap=first or ()) as node:
+    async with Node.start(listen="127.0.0.1:0", bootstrap=first or (), options=["--mode=server"]) as node:
         if first:
             await node.joined()
         yield node

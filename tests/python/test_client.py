@@ -31,7 +31,10 @@ def command(*arguments) -> str:
 
 @pytest.fixture(scope="module")
 def pair():
-    with sync.Node.start(listen=LOOPBACK) as a, sync.Node.start(listen=LOOPBACK, bootstrap=a.addresses) as b:
+    with (
+        sync.Node.start(listen=LOOPBACK) as a,
+        sync.Node.start(listen=LOOPBACK, bootstrap=a.addresses, options=["--mode=server"]) as b,
+    ):
         b.joined()
         a.joined()
         yield a, b

@@ -90,7 +90,7 @@ pub enum StoreOp {
         origin: Origin,
         /// The clock that is furthest ahead among this node and its contacts, for
         /// [`corrects_date`](crate::record::corrects_date). It is [`UnixTime::NEVER`] if the clock
-        /// of an absent node matters.
+        /// of an absent node matters, or if an entry may be older than a postdated record.
         latest_clock: UnixTime,
     },
     /// Read records and [`redate`](crate::record::redate) them. The store does not change. The reply is
@@ -280,10 +280,10 @@ pub enum Event<A> {
     /// A node was added to the [storing nodes](crate::Kademlia::storing_nodes) or removed, or
     /// has a new address.
     StoringNodesChanged,
-    /// Another node answers at the address of this storing node, which no longer counts. The driver
-    /// should find out its id and ping it: a first node that was set up again has no bootstrap
-    /// node, and waits to be contacted.
-    StoringNodeReplaced(Contact<A>),
+    /// Another node answers at the remembered address of this contact. The driver should find out
+    /// its id, and ping it if that id is known or the address belongs to a bootstrap node. Any other
+    /// node may belong to another deployment, which a PING would merge with this one.
+    AddressReassigned(Contact<A>),
     /// The closest nodes have answered, so the node can find others and be found. Its far buckets
     /// may still be filling.
     Joined {

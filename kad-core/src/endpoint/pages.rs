@@ -321,7 +321,8 @@ mod tests {
                 1,
                 Response::Nodes {
                     closer,
-                    peer_record: None
+                    peer_record: None,
+                    stores: true
                 }
             ),
             Some(whole)

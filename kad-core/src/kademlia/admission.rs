@@ -199,7 +199,7 @@ impl<A: Address> Kademlia<A> {
     ///   of fewer nodes refuses nothing, and neither does a node without samples of the size. A
     ///   writer that defends a key against Sybil nodes (`routing/density/sybil_defence.rs`) is
     ///   refused only if its own estimate is an eighth of `size`.
-    /// - This node knows k live contacts that are closer, in an open network in k subnets.
+    /// - This node knows k live storing contacts that are closer, in an open network in k subnets.
     ///   So a network that has shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let own = self.local_id().distance(key);
@@ -213,7 +213,7 @@ impl<A: Address> Kademlia<A> {
         }
         let closest = self
             .table
-            .closest(key, k.saturating_mul(2), &mut self.scratch);
+            .closest_storing(key, k.saturating_mul(2), &mut self.scratch);
         let closer = closest.take_while(|entry| entry.contact.id.distance(key) < own);
         let closer = closer
             .filter(|entry| entry.failures == 0)

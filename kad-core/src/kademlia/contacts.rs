@@ -85,8 +85,14 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer has answered: it may enter the table, or its entry is refreshed.
-    pub(super) fn add_contact(&mut self, contact: &Contact<A>, rtt: Option<Duration>) {
+    /// A peer has answered: it may enter the table, or its entry is refreshed. `stores` is what its
+    /// response says about storing records.
+    pub(super) fn add_contact(
+        &mut self,
+        contact: &Contact<A>,
+        rtt: Option<Duration>,
+        stores: Option<bool>,
+    ) {
         self.liveness.mark_alive(contact, self.now.monotonic);
         // Otherwise lookups would skip the closest nodes for minutes, and writes would succeed at
         // the wrong holders.
@@ -95,7 +101,24 @@ impl<A: Address> Kademlia<A> {
             self.recovered_at = self.now.monotonic + OUTAGE_AFTERMATH;
         }
         let was_empty = self.table.is_empty();
-        match self.table.on_response(self.now.monotonic, contact, rtt) {
+        let had_stored = self.table.get(contact.id).map(|entry| entry.stores);
+        let inserted = self.table.on_response(self.now.monotonic, contact, rtt);
+        if let Some(stores) = stores {
+            self.table.set_stores(contact.id, stores);
+        }
+
+        if stores == Some(true)
+            && matches!(inserted, InsertResult::Waiting { .. })
+            && let Some(out) = self.table.promote_storing(contact.id)
+        {
+            self.report_removed(out);
+            return self.report_added(contact.clone());
+        }
+        match inserted {
+            InsertResult::Updated if had_stored == Some(false) && stores == Some(true) => {
+                self.membership.on_present(contact.id);
+                self.ask_new_contact_for_count(contact.clone());
+            }
             InsertResult::Added => {
                 self.stats.isolated &= !was_empty;
                 self.report_added(contact.clone());
@@ -116,6 +139,7 @@ impl<A: Address> Kademlia<A> {
             }
             InsertResult::Updated
             | InsertResult::Waiting { probe: None }
+            | InsertResult::Surplus
             | InsertResult::Refused(_) => {}
         }
     }
@@ -146,6 +170,7 @@ impl<A: Address> Kademlia<A> {
         if self
             .table
             .get(id)
+            .or_else(|| self.table.surplus_entry(id))
             .is_some_and(|entry| entry.last_seen < stale_before)
         {
             self.remove_contact(id);
@@ -205,7 +230,15 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn report_added(&mut self, contact: Contact<A>) {
-        self.membership.on_present(contact.id);
+        if self
+            .table
+            .get(contact.id)
+            .is_some_and(|entry| !entry.stores)
+        {
+            self.membership.release(contact.id);
+        } else {
+            self.membership.on_present(contact.id);
+        }
         self.stats.contacts_added += 1;
         self.emit(Event::ContactAdded(contact.clone()));
         self.ask_new_contact_for_count(contact);

@@ -170,6 +170,7 @@ mod tests {
         let response = Response::Nodes {
             closer: liars,
             peer_record: None,
+            stores: true,
         };
         machine.handle(
             now(1),
@@ -246,6 +247,7 @@ mod tests {
             response: Response::Nodes {
                 closer,
                 peer_record: None,
+                stores: true,
             },
             rtt: None,
         };
@@ -333,6 +335,7 @@ mod tests {
             response: Response::Nodes {
                 closer: Vec::new(),
                 peer_record: None,
+                stores: true,
             },
             rtt: None,
         };
@@ -376,6 +379,7 @@ mod tests {
                 let response = Response::Nodes {
                     closer: Vec::new(),
                     peer_record: None,
+                    stores: true,
                 };
                 let input = Input::Response {
                     id,
@@ -418,10 +422,12 @@ mod tests {
                                 observed: to.address,
                                 version: None,
                                 network_kind: crate::NetworkKind::Open,
+                                stores: true,
                             },
                             _ => Response::Nodes {
                                 closer: there.clone(),
                                 peer_record: None,
+                                stores: true,
                             },
                         };
                         let rtt = None;

@@ -30,6 +30,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn node_lookup(&mut self, target: Key, parallelism: usize) -> Lookup<A> {
         let config = LookupConfig {
             order: NetworkKind::Cluster,
+            wants_holders: false,
             ..self.lookup_config(self.config.k, parallelism)
         };
         self.lookup_with(target, config, Vec::new())
@@ -68,6 +69,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn own_lookup(&mut self, parallelism: usize, seeds: Vec<Contact<A>>) -> Lookup<A> {
         let config = LookupConfig {
             order: NetworkKind::Cluster,
+            wants_holders: false,
             ..self.lookup_config(self.config.k, parallelism)
         };
         let seeds = seeds.into_iter().map(Seed::from).collect();
@@ -98,6 +100,7 @@ impl<A: Address> Kademlia<A> {
             eager: parallelism == alpha,
             median_rtt: self.timeouts.median_rtt(&tuning.timeouts),
             order: self.config.network_kind,
+            wants_holders: true,
             ..LookupConfig::new(results, alpha)
         }
     }
@@ -125,14 +128,22 @@ impl<A: Address> Kademlia<A> {
             .results
             .max(self.config.k)
             .saturating_mul(SEEDS_PER_RESULT);
-        let known = self
-            .table
-            .closest(target, count, &mut self.scratch)
-            .filter(|entry| all_failed || entry.failures == 0)
-            .map(|entry| Seed {
-                contact: entry.contact.clone(),
-                rtt: entry.rtt,
-            });
+        let table = &self.table;
+        let mut known = if config.wants_holders {
+            table.closest_with_storing(target, count, &mut self.scratch)
+        } else {
+            table.closest(target, count, &mut self.scratch).collect()
+        };
+        known.retain(|entry| all_failed || entry.failures == 0);
+
+        // Surplus contacts get only the places among the results that no other contact needs.
+        let unused = config.results.saturating_sub(seeds.len() + known.len());
+        known.extend(table.closest_surplus(target, unused, &mut self.scratch));
+
+        let known = known.into_iter().map(|entry| Seed {
+            contact: entry.contact.clone(),
+            rtt: entry.rtt,
+        });
         let seeds = seeds.into_iter().chain(known);
         Lookup::new(local, target, config, seeds)
     }
@@ -169,7 +180,7 @@ impl<A: Address> Kademlia<A> {
     /// it takes few contacts of one subnet, so the estimate of the size has to agree.
     fn is_each_node_a_holder(&self) -> bool {
         let k = self.config.k;
-        self.table.len() < k
+        self.table.len() + self.table.surplus().len() < k
             && self
                 .density()
                 .estimate()
@@ -187,10 +198,24 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
+    /// Whether the results have more nodes of one subnet than a routing table counts, although this
+    /// node knows k subnets. Their density is then the choice of that subnet.
+    fn is_dominated(&self, lookup: &Lookup<A>) -> bool {
+        let subnets = lookup.results().filter_map(|peer| peer.address.subnets());
+        let mut subnets = Vec::from_iter(subnets.map(|subnets| subnets.narrow));
+        subnets.sort_unstable();
+
+        let limit = self.config.table.subnets.narrow_per_table;
+        let contacts = self.table.contacts().map(|entry| entry.contact);
+        subnets.chunk_by(u64::eq).any(|peers| peers.len() > limit)
+            && holders::count(contacts, self.config.network_kind) >= self.config.k
+    }
+
     /// Takes a finished lookup of a random key as a sample of the network size, if it qualifies.
     pub(super) fn take_sample(&mut self, lookup: &Lookup<A>) {
         let target = lookup.target();
         if Samples::is_sample(self.local_id(), target)
+            && !self.is_dominated(lookup)
             && let Some((index, farthest)) = lookup.results().enumerate().last()
         {
             let now = self.now.monotonic;

@@ -382,6 +382,7 @@ impl<A: Address> Kademlia<A> {
                 }
                 QueryAction::AddKnownNodes => self.add_known_nodes(handle),
                 QueryAction::Wait => return,
+                QueryAction::Finish if self.waits_for_recount(handle) => return,
                 QueryAction::Finish => return self.finish(handle),
             }
         }

@@ -138,7 +138,8 @@ impl<A: Address> Kademlia<A> {
     /// Whether any contact may hold records of this node. In a larger network, contacts change all
     /// the time.
     fn is_small_cluster(&self) -> bool {
-        self.config.network_kind.is_trusted() && self.table.len() < holders::reach(self.config.k)
+        let storing = self.table.contacts().filter(|entry| entry.stores);
+        self.config.network_kind.is_trusted() && storing.count() < holders::reach(self.config.k)
     }
 
     /// The first half of a repair has ended.
@@ -180,6 +181,7 @@ impl<A: Address> Kademlia<A> {
             holder_id: self.holder_id(),
             optional_classes: self.config.optional_classes.clone(),
             is_leaving: self.is_leaving,
+            is_stopping: self.is_leaving && self.client_mode,
             region_bits: self.region_of(self.local_id().to_key()).len(),
             storing_nodes: answering
                 .chain(self.unreachable_nodes())

@@ -6,12 +6,12 @@ use super::Kademlia;
 use super::timers::Timer;
 use crate::lookup::{Lookup, Referrers};
 use crate::protocol::message::{Failure, Found, Rejection, Request, Response};
-use crate::query::Query;
 use crate::query::outcome::RequestOutcome;
 use crate::query::requests::{
     Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator,
 };
 use crate::query::task::InvalidResponse;
+use crate::query::{Query, Task};
 use crate::replication::summary::Difference;
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Event, Output, QueryError, RequestId, Verdict};
@@ -178,6 +178,7 @@ impl<A: Address> Kademlia<A> {
         {
             self.track_storing_node(from, &response);
         }
+        let stores = response.sender_stores();
         if let Response::Rejected(reason) = response {
             response = match (reason, request.kind) {
                 // A peer that does not support OFFER gets a STORE.
@@ -199,7 +200,7 @@ impl<A: Address> Kademlia<A> {
             };
         }
         if !request.is_to_client {
-            self.add_contact(from, rtt);
+            self.add_contact(from, rtt, stores);
         }
         let rtt = rtt.unwrap_or_else(|| now.since(request.sent));
         if let Response::Pong {
@@ -255,7 +256,9 @@ impl<A: Address> Kademlia<A> {
         let known = self.table.get(request.contact.id);
         let has_other_address = known.is_some_and(|entry| *entry.contact != request.contact);
         match failure {
-            Failure::WrongIdentity => self.on_other_node_at(&request.contact.clone()),
+            Failure::WrongIdentity if self.is_to_remembered_address(request) => {
+                self.emit(Event::AddressReassigned(request.contact.clone()));
+            }
             // A peer that names a contact with a banned address must not remove that contact.
             Failure::Refused | Failure::Excluded if has_other_address => {
                 return self.end_request(handle, RequestEnd::NotSent);
@@ -264,6 +267,19 @@ impl<A: Address> Kademlia<A> {
             _ => {}
         }
         self.end_request(handle, failure.into());
+    }
+
+    /// Whether a request went to a contact, to a storing node, or to a node through which this node
+    /// joins. An address that nodes may share says nothing about them.
+    fn is_to_remembered_address(&self, request: &PendingRequest<A>) -> bool {
+        let query = request.query.and_then(|query| self.queries.get(query));
+        let is_remembered = self.is_in_table(&request.contact)
+            || self
+                .storing_nodes()
+                .iter()
+                .any(|node| node.contact == request.contact)
+            || query.is_some_and(|query| matches!(query.task, Task::Bootstrap(_)));
+        is_remembered && !self.storing_nodes.share_addresses
     }
 
     /// Ends a request without a response.

@@ -50,6 +50,7 @@ impl<A: Address> Kademlia<A> {
                         observed,
                         version: None,
                         network_kind: self.config.network_kind,
+                        stores: self.takes_records(),
                     },
                 );
             }
@@ -73,6 +74,7 @@ impl<A: Address> Kademlia<A> {
                     Response::Nodes {
                         closer,
                         peer_record,
+                        stores: self.takes_records(),
                     },
                 );
             }
@@ -140,6 +142,7 @@ impl<A: Address> Kademlia<A> {
                 peer_record: reply.into_records().next().filter(|record| {
                     record.key() == target && record.as_bytes().len() <= MAX_PEER_RECORD_BYTES
                 }),
+                stores: self.takes_records(),
             },
             (
                 Deferred::FindValue(query),
@@ -199,18 +202,48 @@ impl<A: Address> Kademlia<A> {
                 || target == requester.id.to_key() && contact.address != requester.address
         };
         let is_useful = |entry: &Entry<'_, A>| is_new(entry.contact) && entry.failures == 0;
-        let closest = self
-            .table
-            .closest(target, count + SPARE_CONTACTS, &mut self.scratch);
-        let mut closest = closest.filter(is_useful).take(count);
-        // Sorted on the stack, so that a response takes one allocation. The sort is stable:
-        // contacts without a round-trip time stay in the order of distance.
-        let mut closest: [Option<Entry<'_, A>>; MAX_CLOSER] =
-            core::array::from_fn(|_| closest.next());
+        let table = &self.table;
+
+        // The list is on the stack, so that a response takes one allocation.
+        let mut listed: [Option<Entry<'_, A>>; MAX_CLOSER] = [const { None }; MAX_CLOSER];
+        let closest = table.closest(target, count + SPARE_CONTACTS, &mut self.scratch);
+        let mut length = fill(&mut listed, closest.filter(is_useful).take(count));
+
+        // Contacts that store nothing must not hide the holders of the target.
+        let k = self.config.k;
+        if length == count && listed.iter().flatten().any(|entry| !entry.stores) {
+            let among_first = listed
+                .iter()
+                .flatten()
+                .take(k)
+                .filter(|entry| entry.stores)
+                .count();
+            let storing = table.closest_storing(target, count + SPARE_CONTACTS, &mut self.scratch);
+            let next = storing.filter(is_useful).take(count).skip(among_first);
+            let rest = listed.clone().into_iter().flatten().skip(k);
+            let first = k.min(length);
+            length = first
+                + fill(
+                    &mut listed[first..],
+                    next.chain(rest.filter(|entry| !entry.stores)),
+                );
+        }
+
+        // Surplus contacts get the unused places, and a few places more if they are closer.
+        let distance = |entry: &Entry<'_, A>| entry.contact.id.distance(target);
+        let farthest = listed.iter().flatten().map(distance).max();
+        let unused = count.saturating_sub(length);
+        let wanted = unused.max(self.config.alpha);
+        let surplus = table.closest_surplus(target, wanted + 1, &mut self.scratch);
+        let surplus = surplus
+            .filter(|entry| is_useful(entry) && (unused > 0 || Some(distance(entry)) < farthest));
+        length += fill(&mut listed[length..], surplus.take(wanted));
+
+        // The sort is stable: contacts without a round-trip time stay in the order of distance.
         let rtt = |entry: &Option<Entry<'_, A>>| entry.as_ref()?.rtt;
-        closest.sort_by_key(|entry| rtt(entry).unwrap_or(Duration::MAX));
-        let mut closer = Vec::with_capacity(count);
-        closer.extend(closest.iter().flatten().map(|entry| entry.contact.clone()));
+        listed.sort_by_key(|entry| rtt(entry).unwrap_or(Duration::MAX));
+        let mut closer = Vec::with_capacity(length);
+        closer.extend(listed.iter().flatten().map(|entry| entry.contact.clone()));
         closer
     }
 
@@ -222,4 +255,14 @@ impl<A: Address> Kademlia<A> {
         self.stats.rejected += 1;
         Response::Rejected(reason)
     }
+}
+
+/// Puts items into the first places, and returns the number of items that fit.
+fn fill<T>(places: &mut [Option<T>], items: impl Iterator<Item = T>) -> usize {
+    let mut filled = 0;
+    for (place, item) in places.iter_mut().zip(items) {
+        *place = Some(item);
+        filled += 1;
+    }
+    filled
 }

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::Seed;
-use crate::protocol::message::{Coverage, Rejection, Request, Response};
+use crate::protocol::message::{Request, Response};
+use crate::query::Task;
 use crate::quorum::majority;
 use crate::quorum::membership::VANISHED_FOR;
 use crate::replication::storing_nodes::{StoringNode, StoringNodes};
@@ -182,15 +183,11 @@ impl<A: Address> Kademlia<A> {
         if from.id == self.local_id() {
             return;
         }
+        if response.sender_stores() == Some(false) {
+            self.table.set_stores(from.id, false);
+            return self.forget(from.id);
+        }
         let is_storing = match response {
-            Response::Rejected(Rejection::StoresNothing)
-            | Response::Values {
-                coverage: Coverage::StoresNothing,
-                ..
-            } => return self.forget(from.id),
-            Response::Stored { verdicts, .. } if verdicts.contains(&Verdict::StoresNothing) => {
-                return self.forget(from.id);
-            }
             // A node in client mode keeps neither its records nor its count alive.
             Response::Rejected(_) => return,
             Response::Stored { verdicts, .. } => verdicts.iter().any(Verdict::is_acknowledgement),
@@ -213,13 +210,44 @@ impl<A: Address> Kademlia<A> {
         if self.storing_nodes.on_response(from, is_storing, self.now) {
             self.emit(Event::StoringNodesChanged);
         }
-        if let Response::Space(space) = response {
+        if let Response::Space(space) = response
+            && !self.corrects_count(from, space.storing_nodes)
+        {
             self.on_count_reported(from.id, space.storing_nodes);
         }
     }
 
+    /// Sends the departures to a peer that counts more nodes than this node, as it may have been down
+    /// when they left. Returns whether a later report is on its way, which then counts instead.
+    fn corrects_count(&mut self, peer: &Contact<A>, count: u8) -> bool {
+        let listed = self.storing_nodes().len();
+        if !self.may_have_unmet_nodes() || listed >= self.config.k || usize::from(count) <= listed {
+            return false;
+        }
+        for id in self
+            .storing_nodes
+            .take_departures_for(peer.id, self.now.monotonic)
+        {
+            let task = self.single(peer.clone(), Request::Forget { id });
+            self.start(None, task, None);
+        }
+        self.own_requests()
+            .any(|(id, request)| id == peer.id && matches!(request, Request::Forget { .. }))
+    }
+
+    /// The single requests that this node has in flight for itself, with their peers.
+    pub(super) fn own_requests(&self) -> impl Iterator<Item = (NodeId, &Request)> {
+        self.queries.values().filter_map(|query| match &query.task {
+            Task::Single(task) if query.id.is_none() => {
+                let pending = self.requests.get(*query.requests.first()?)?;
+                Some((pending.contact.id, task.request()))
+            }
+            _ => None,
+        })
+    }
+
     /// Takes the number of storing nodes that a peer counts.
-    fn on_count_reported(&mut self, peer: NodeId, count: u8) {
+    fn on_count_reported(&mut self, peer: NodeId, mut count: u8) {
         let is_cluster = self.config.network_kind == NetworkKind::Cluster;
         let relies_on_peers = self.relies_on_peers();
         let held = self.held_count();
@@ -232,6 +260,16 @@ impl<A: Address> Kademlia<A> {
             && held.is_some_and(|held| usize::from(count) < majority(held))
         {
             return;
+        }
+
+        // The peer may still count the nodes that have told this node that they leave.
+        if is_cluster
+            && relies_on_peers
+            && let Some(previous) = previous
+        {
+            let known = previous.max(self.storing_nodes().len());
+            let lag = self.storing_nodes.count_removed(self.now.monotonic);
+            count -= usize::from(count).saturating_sub(known).min(lag) as u8;
         }
 
         // An absent peer cannot report a removal, so a peer that knew of as many machines speaks for
@@ -261,18 +299,15 @@ impl<A: Address> Kademlia<A> {
         if id != from && self.is_answering(id) {
             self.repair_after_arrival();
         }
-        self.forget(id);
+        self.on_departed(id);
     }
 
-    /// Another node has answered a request to this contact.
-    pub(super) fn on_other_node_at(&mut self, contact: &Contact<A>) {
-        let is_replaced = |node: &StoringNode<A>| {
-            node.contact.id == contact.id && node.contact.address.overlaps(&contact.address)
-        };
-        if !self.storing_nodes.share_addresses && self.storing_nodes().iter().any(is_replaced) {
-            self.forget(contact.id);
-            self.emit(Event::StoringNodeReplaced(contact.clone()));
+    /// A node has left, or the operator says that it is gone.
+    pub(super) fn on_departed(&mut self, id: NodeId) {
+        if self.config.network_kind == NetworkKind::Cluster && id != self.local_id() {
+            self.storing_nodes.on_departed(id);
         }
+        self.forget(id);
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
@@ -333,9 +368,9 @@ impl<A: Address> Kademlia<A> {
 
     /// A new machine of a small cluster counts from its answer on, and not only from the next repair.
     pub(super) fn ask_new_contact_for_count(&mut self, contact: Contact<A>) {
-        let is_small_cluster =
-            self.config.network_kind == NetworkKind::Cluster && self.table.len() <= self.config.k;
-        if is_small_cluster {
+        let is_small_cluster = self.config.network_kind == NetworkKind::Cluster
+            && self.table.contacts().filter(|entry| entry.stores).count() <= self.config.k;
+        if is_small_cluster && !self.membership.is_released(contact.id) {
             self.ask_for_count(contact);
         }
     }

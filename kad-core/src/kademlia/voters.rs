@@ -4,7 +4,8 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::driver::input::MAX_SEEDS;
-use crate::protocol::message::Coverage;
+use crate::lookup::Referrers;
+use crate::protocol::message::{Coverage, Request};
 use crate::query::requests::RequestEnd;
 use crate::query::{Query, Task};
 use crate::quorum::{Reason, Vote, Voters, majority};
@@ -54,7 +55,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn set_bootstrap_nodes(&mut self, mut ids: Vec<Option<NodeId>>) {
         ids.retain(|&id| id != Some(self.local_id()));
         ids.truncate(MAX_SEEDS);
-        self.membership.bootstrap_nodes = ids;
+        self.membership.bootstrap_nodes = ids.into();
     }
 
     pub(super) fn on_bootstrap_started(&mut self, seeds: &[Contact<A>]) {
@@ -99,7 +100,11 @@ impl<A: Address> Kademlia<A> {
         };
         let needs_size = uses_reports && self.count_of_peers().is_none() && !self.table.is_empty();
         if needs_size && self.join.survey == Survey::NotStarted {
-            let contacts = self.table.contacts().take(self.config.k);
+            let contacts = self
+                .table
+                .contacts()
+                .filter(|entry| entry.stores)
+                .take(self.config.k);
             for contact in Vec::from_iter(contacts.map(|entry| entry.contact.clone())) {
                 self.ask_for_count(contact);
             }
@@ -118,6 +123,79 @@ impl<A: Address> Kademlia<A> {
             self.join.survey = Survey::Ended;
             self.begin_waiting_operations();
         }
+
+        if self.relies_on_peers() && !self.is_recounting() {
+            for handle in Vec::from_iter(self.queries.handles(|query| query.id.is_some())) {
+                if self
+                    .voters_of(handle)
+                    .is_some_and(|voters| voters.is_recounted)
+                {
+                    self.update_cluster_size(handle);
+                    self.finish(handle);
+                }
+            }
+        }
+    }
+
+    /// Whether a query that has ended waits for the size of its cluster. A node that stores nothing is
+    /// not notified of departures, so it asks once before it reports that half of the nodes fail.
+    pub(super) fn waits_for_recount(&mut self, handle: Handle) -> bool {
+        let query = &self.queries[handle];
+        let is_awaited = query.id.is_some() && !query.is_reported;
+        if self.config.network_kind != NetworkKind::Cluster
+            || !self.relies_on_peers()
+            || !is_awaited
+        {
+            return false;
+        }
+        let Some(voters) = self.voters_of(handle) else {
+            return false;
+        };
+
+        if !voters.is_recounted {
+            let failed = Vec::from_iter(voters.failed());
+            if failed.is_empty() || 2 * failed.len() < voters.cluster_size {
+                return false;
+            }
+            self.recount(&failed);
+            if let Some(voters) = self.voters_of(handle) {
+                voters.is_recounted = true;
+            }
+        }
+        self.is_recounting()
+    }
+
+    /// Asks the storing nodes that have not failed for the size of the cluster.
+    fn recount(&mut self, failed: &[NodeId]) {
+        let contacts = self.storing_nodes().iter().map(|node| node.contact.clone());
+        let (busy, others): (Vec<_>, Vec<_>) = contacts
+            .filter(|contact| self.is_answering(contact.id))
+            .partition(|contact| failed.contains(&contact.id));
+        if others.is_empty() {
+            return;
+        }
+
+        // The other nodes speak for them until they answer a PING.
+        for contact in busy {
+            self.peer_failed(&contact, Referrers::default());
+        }
+        for contact in others {
+            if !self
+                .own_requests()
+                .any(|(id, request)| id == contact.id && matches!(request, Request::Space))
+            {
+                self.ask_for_count(contact);
+            }
+        }
+    }
+
+    fn is_recounting(&self) -> bool {
+        self.own_requests()
+            .any(|(id, request)| matches!(request, Request::Space) && self.is_answering(id))
+    }
+
+    fn voters_of(&mut self, handle: Handle) -> Option<&mut Voters> {
+        self.queries.get_mut(handle)?.voters()
     }
 
     fn is_surveying(&self) -> bool {
@@ -146,7 +224,10 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn voters(&mut self, key: Key) -> Voters {
         let mut voters = Voters::new(self.config.network_kind, self.config.k);
         let reach = holders::reach(self.config.k);
-        for entry in self.table.closest(key, reach, &mut self.scratch) {
+        for entry in self
+            .table
+            .closest_with_storing(key, reach, &mut self.scratch)
+        {
             let vote = match entry.failures {
                 0 => Vote::Pending,
                 _ => Vote::No(self.membership.reason_for_silence(entry.contact.id)),
@@ -182,6 +263,21 @@ impl<A: Address> Kademlia<A> {
         self.table.is_empty() && self.absence().is_some()
     }
 
+    /// Whether enough storing nodes answer for a majority, or this node is [alone](crate::quorum).
+    /// It judges by the latest request to each contact, and sends nothing.
+    #[must_use]
+    pub fn has_majority(&self) -> bool {
+        let storing = || self.table.contacts().filter(|entry| entry.stores);
+        let alive = storing().filter(|entry| entry.failures == 0).count();
+        if alive == 0 && self.absence().is_some() {
+            return false;
+        }
+
+        let local = usize::from(self.holder_id().is_some());
+        let nodes = self.count_for_quorums().max(storing().count() + local);
+        alive + local >= majority(nodes.min(self.config.k))
+    }
+
     /// Whether this node has no contact, or too few live contacts for a majority.
     pub(super) fn lacks_peers(&self) -> bool {
         let k = self.config.k;
@@ -197,31 +293,22 @@ impl<A: Address> Kademlia<A> {
             return;
         }
         let size = self.count_for_quorums();
-        if let Some(voters) = self
-            .queries
-            .get_mut(handle)
-            .and_then(|query| query.voters())
-        {
+        if let Some(voters) = self.voters_of(handle) {
             voters.cluster_size = size;
         }
     }
 
     /// A request of a query has failed, or is abandoned.
     pub(super) fn on_voter_failed(&mut self, handle: Handle, peer: &Contact<A>, end: RequestEnd) {
-        let Some(voters) = self
-            .queries
-            .get_mut(handle)
-            .and_then(|query| query.voters())
-        else {
-            return;
-        };
         let reason = match end {
             RequestEnd::Refused | RequestEnd::Invalid => Reason::Failing,
             RequestEnd::NotAdmitted => Reason::NotAdmitted,
             RequestEnd::NotAServer | RequestEnd::Excluded => Reason::StoresNothing,
             _ => self.membership.reason_for_silence(peer.id),
         };
-        voters.on_failure(peer.id, reason);
+        if let Some(voters) = self.voters_of(handle) {
+            voters.on_failure(peer.id, reason);
+        }
     }
 
     /// A peer has said that it stops, or has become a client. A cluster still counts it.

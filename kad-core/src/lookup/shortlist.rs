@@ -157,6 +157,11 @@ impl<A: Address> Shortlist<A> {
         }
     }
 
+    /// Lets one more candidate become a result.
+    pub(super) const fn extend_reach(&mut self) {
+        self.reach = self.reach.saturating_add(1);
+    }
+
     pub(super) fn iter(&self) -> core::slice::Iter<'_, Candidate<A>> {
         self.candidates.iter()
     }

@@ -564,10 +564,12 @@ impl Transaction {
                 observed: self.to,
                 version: None,
                 network_kind: crate::NetworkKind::Open,
+                stores: true,
             },
             (Some(_), _) => crate::protocol::message::Response::Nodes {
                 closer,
                 peer_record: None,
+                stores: true,
             },
         };
         let rtt = Some(now.monotonic.since(self.sent));

@@ -254,6 +254,8 @@ pub enum Response<A, R = Record> {
         version: Option<String>,
         /// The kind of network for which the responder is set up.
         network_kind: NetworkKind,
+        /// Whether the responder stores records for others.
+        stores: bool,
     },
     /// To FIND_NODE: the closest known contacts to the target, 1.25 k and at most [`MAX_CLOSER`],
     /// sorted by round-trip time.
@@ -263,6 +265,8 @@ pub enum Response<A, R = Record> {
         /// The requested peer record, if the responder has it, of at most
         /// [`MAX_PEER_RECORD_BYTES`].
         peer_record: Option<R>,
+        /// Whether the responder stores records for others.
+        stores: bool,
     },
     /// To FIND_VALUE: records and closer contacts.
     Values {
@@ -309,6 +313,27 @@ pub enum Response<A, R = Record> {
 }
 
 impl<A, R> Response<A, R> {
+    /// Whether the responder stores records for others; `None` if the response does not say.
+    pub(crate) fn sender_stores(&self) -> Option<bool> {
+        match self {
+            Self::Pong { stores, .. } | Self::Nodes { stores, .. } => Some(*stores),
+            Self::Values { coverage, .. } => match coverage {
+                Coverage::StoresNothing => Some(false),
+                Coverage::Postponed | Coverage::WrongClock => None,
+                _ => Some(true),
+            },
+            Self::Stored { verdicts, .. } if verdicts.contains(&Verdict::StoresNothing) => {
+                Some(false)
+            }
+            Self::Stored { verdicts, .. } if verdicts.iter().any(Verdict::is_acknowledgement) => {
+                Some(true)
+            }
+            Self::Space(_) => Some(true),
+            Self::Rejected(Rejection::StoresNothing) => Some(false),
+            _ => None,
+        }
+    }
+
     /// The contacts in the response.
     pub fn contacts_mut(&mut self) -> Option<&mut Vec<Contact<A>>> {
         match self {

@@ -140,6 +140,7 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
         let Response::Nodes {
             closer,
             peer_record,
+            ..
         } = response
         else {
             return Err(InvalidResponse);
@@ -170,7 +171,7 @@ impl<A: Address> QueryTask<A> for FindNode<A> {
             let traced = (!requests.is_empty()).then_some(outcome::Traced { closest, requests });
             return Some(Event::Traced(end.with(traced)));
         }
-        let has_result = !closest.is_empty();
+        let has_result = lookup.is_some_and(Lookup::has_responses);
         Some(match &self.search {
             None => Event::Closest(end.with(has_result.then_some(outcome::Closest(closest)))),
             Some(search) => {
@@ -230,6 +231,7 @@ mod tests {
             let response = Response::Nodes {
                 closer: Vec::new(),
                 peer_record,
+                stores: true,
             };
             task.on_response(&peer, response).map(|_| ())
         };

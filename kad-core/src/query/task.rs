@@ -183,6 +183,7 @@ impl<A> LookupUpdate<A> {
             Response::Nodes {
                 closer,
                 peer_record,
+                ..
             } if peer_record.is_none() => Ok(closer.into()),
             _ => Err(InvalidResponse),
         }

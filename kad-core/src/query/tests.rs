@@ -198,6 +198,7 @@ impl World {
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: self.answered_by(id, target),
                 peer_record: None,
+                stores: true,
             },
             Request::FindValue(_) => Response::Values {
                 coverage: Coverage::Full,

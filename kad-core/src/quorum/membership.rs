@@ -1,8 +1,8 @@
 //! Distinguishes a node that is alone from a node that is cut off. Both have no storing contact,
 //! but only the first may take its own store for the whole network.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
 use super::Reason;
 use crate::{Duration, Instant, NodeId};
@@ -20,7 +20,7 @@ const MAX_VANISHED: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
     /// The bootstrap nodes, without this node; `None` for a node whose id is not known yet.
-    pub(crate) bootstrap_nodes: Vec<Option<NodeId>>,
+    pub(crate) bootstrap_nodes: Box<[Option<NodeId>]>,
     /// Peers that store nothing, have said that they stop, or are forgotten.
     released: VecDeque<NodeId>,
     /// Peers that have left the routing table without a notice, and the times.

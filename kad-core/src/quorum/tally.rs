@@ -28,6 +28,11 @@ impl Vote {
         matches!(self, Self::No(Reason::StoresNothing | Reason::UnknownKind))
     }
 
+    /// Whether the node may have stopped. A stopping process answers that it is busy.
+    const fn is_failure(self) -> bool {
+        matches!(self, Self::No(Reason::Unreachable | Reason::Failing))
+    }
+
     /// The node with the lowest rank votes for its subnet; the closest node among equals. So a
     /// writer and a reader hear the same node of each subnet, unless that node is absent or
     /// refuses.
@@ -60,6 +65,8 @@ pub(crate) struct Voters {
     pub(crate) cluster_size: usize,
     /// Why this node would not be alone, even if none of `peers` stored anything.
     pub(crate) absence: Option<Reason>,
+    /// Whether the peers were asked for `cluster_size` again, after half of the nodes had failed.
+    pub(crate) is_recounted: bool,
 }
 
 impl Voters {
@@ -70,6 +77,7 @@ impl Voters {
             peers: BTreeMap::new(),
             cluster_size: 0,
             absence: None,
+            is_recounted: false,
         }
     }
 
@@ -86,6 +94,12 @@ impl Voters {
         if let Some((_, vote)) = self.peers.get_mut(&id) {
             *vote = Vote::No(reason);
         }
+    }
+
+    /// The peers whose requests have failed.
+    pub(crate) fn failed(&self) -> impl Iterator<Item = NodeId> {
+        let failed = self.peers.iter().filter(|(_, (_, vote))| vote.is_failure());
+        failed.map(|(&id, _)| id)
     }
 
     /// Begins the count for a key. The candidates of the lookup are pending until they fail, so
@@ -148,8 +162,9 @@ impl Poll<'_> {
             nodes.clone()
         };
 
-        // A lookup asks at most 2 k nodes. If more are known, any of them may store the record.
-        let is_exhaustive = votes.len() < holders::reach(voters.k);
+        // A lookup asks at most 2 k storing nodes. If more are known, any of them may hold the record.
+        let non_storing = count(&votes, Vote::No(Reason::StoresNothing));
+        let is_exhaustive = votes.len() - non_storing < holders::reach(voters.k);
         let mut answers = nodes.iter().filter(|&&vote| vote != Vote::Pending);
         let first_answer = answers.next();
         let are_peers_unanimous = answers.all(|vote| Some(vote) == first_answer);
@@ -206,9 +221,9 @@ impl Poll<'_> {
         let votes = self.peers.values().map(|&(_, vote)| vote).chain(self.local);
         let storing = votes.filter(|&vote| vote != Vote::No(Reason::StoresNothing));
         let surplus = storing.count().saturating_sub(size);
-        let silent = self
-            .peers
-            .extract_if(.., |_, (_, vote)| *vote == Vote::No(Reason::Unreachable));
+        let silent = self.peers.extract_if(.., |_, (_, vote)| {
+            *vote == Vote::No(Reason::Unreachable) || self.voters.is_recounted && vote.is_failure()
+        });
         silent.take(surplus).for_each(drop);
     }
 

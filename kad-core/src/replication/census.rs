@@ -73,6 +73,8 @@ pub(crate) struct CensusPolicy {
     pub(crate) optional_classes: Vec<ReplicaClass>,
     /// Whether the replicas of this node are about to be lost.
     pub(crate) is_leaving: bool,
+    /// Whether it leaves as a client, as a process does that has only seconds left.
+    pub(crate) is_stopping: bool,
     /// The length of the prefix of a region.
     pub(crate) region_bits: u8,
     /// The other storing nodes in a cluster, whether they answer or not.
@@ -440,10 +442,14 @@ impl<A: Address> QueryTask<A> for Census<A> {
         false
     }
 
-    /// Only the lookup of a large region can do without a peer.
+    /// Only the lookup of a large region can do without a peer. A stopping node cannot wait for the
+    /// peers that have stopped before it, and continues once any node has answered.
     fn can_replace_peer(&self, peer: NodeId, lookup: Option<&Lookup<A>>) -> bool {
-        matches!(self.state, State::LookingUp(_))
-            && lookup.is_some_and(|lookup| lookup.can_replace(peer, holders::reach(self.policy.k)))
+        let has_enough = |lookup: &Lookup<A>| {
+            lookup.can_replace(peer, holders::reach(self.policy.k))
+                || self.policy.is_stopping && lookup.results().next().is_some()
+        };
+        matches!(self.state, State::LookingUp(_)) && lookup.is_some_and(has_enough)
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {

@@ -159,7 +159,7 @@ impl<A: Address> Planner<'_, A> {
     fn holders(&mut self, key: Key, count: usize) -> Vec<Contact<A>> {
         let closest = self
             .table
-            .closest(key, holders::reach(self.k), self.scratch);
+            .closest_storing(key, holders::reach(self.k), self.scratch);
         let alive = closest.filter(|entry| entry.failures == 0);
         let mut nodes = alive.map(|entry| entry.contact.clone()).collect();
         sort_holders(&mut nodes, key, self.kind);

@@ -2,11 +2,13 @@
 //!
 //! A routing table drops a machine seconds after it fails. If writes then wanted fewer replicas,
 //! the last machine of three would acknowledge a single replica. So a node counts until it has
-//! left, the operator names it as gone, or another node answers at its address.
+//! left, the operator names it as gone, or a new storing node has joined at its address.
 //!
 //! A node has not met the machines that have been down since it was set up. So each entry also
 //! has the number of machines that its peer has reported, which outlasts a partition and a restart.
 
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::{Address, Contact, Duration, Instant, NodeId, Now, UnixTime};
@@ -36,11 +38,22 @@ pub(crate) struct StoringNodes<A> {
     nodes: Vec<StoringNode<A>>,
     /// Until this time, the reports of peers may lag behind the list.
     changing_until: Instant,
-    /// The number of nodes that were removed lately. A peer may count them until `removed_until`.
-    removed: u16,
-    removed_until: Instant,
+    /// Allocated for the first removal.
+    removals: Option<Box<Removals>>,
     /// Whether a node at the address of another node says nothing about that other node.
     pub(crate) share_addresses: bool,
+}
+
+/// The removals of which peers may not know.
+#[derive(Debug, Default)]
+struct Removals {
+    /// The number of nodes that were removed lately. A peer may count them until `until`.
+    recent: usize,
+    until: Instant,
+    /// The latest [`MAX_STORING_NODES`] nodes that are gone for good, the oldest first.
+    departed: VecDeque<NodeId>,
+    /// The listed peers that have got `departed` within the [`CHANGE_DELAY`], and the times.
+    notified: Vec<(NodeId, Instant)>,
 }
 
 impl<A: Address> StoringNodes<A> {
@@ -49,8 +62,7 @@ impl<A: Address> StoringNodes<A> {
         Self {
             nodes,
             changing_until: Instant::ZERO,
-            removed: 0,
-            removed_until: Instant::ZERO,
+            removals: None,
             share_addresses: false,
         }
     }
@@ -62,9 +74,9 @@ impl<A: Address> StoringNodes<A> {
     /// The id under which a peer is on the list: its own id, or the id of the node that it is
     /// about to replace.
     pub(crate) fn entry_of(&self, peer: &Contact<A>) -> Option<NodeId> {
-        let mut contacts = self.nodes.iter().map(|node| &node.contact);
-        let entry = contacts.find(|known| {
-            known.id == peer.id || !self.share_addresses && known.address.overlaps(&peer.address)
+        let contacts = || self.nodes.iter().map(|node| &node.contact);
+        let entry = contacts().find(|known| known.id == peer.id).or_else(|| {
+            contacts().find(|known| !self.share_addresses && known.address.overlaps(&peer.address))
         });
         entry.map(|known| known.id)
     }
@@ -88,12 +100,41 @@ impl<A: Address> StoringNodes<A> {
     }
 
     /// Older removals do not count, or each would hide a node that only a peer has met.
-    fn count_removed(&self, now: Instant) -> usize {
-        if now < self.removed_until {
-            self.removed.into()
-        } else {
-            0
+    pub(crate) fn count_removed(&self, now: Instant) -> usize {
+        let removals = self
+            .removals
+            .as_ref()
+            .filter(|removals| now < removals.until);
+        removals.map_or(0, |removals| removals.recent)
+    }
+
+    /// Remembers that a node is gone for good, for the peers that are down now.
+    pub(crate) fn on_departed(&mut self, id: NodeId) {
+        let removals = self.removals.get_or_insert_default();
+        if removals.departed.contains(&id) {
+            return;
         }
+        if removals.departed.len() == MAX_STORING_NODES {
+            removals.departed.pop_front();
+        }
+        removals.departed.push_back(id);
+        removals.notified.clear();
+    }
+
+    /// The departures that a peer may have missed. Empty if it has got them lately.
+    pub(crate) fn take_departures_for(&mut self, peer: NodeId, now: Instant) -> Vec<NodeId> {
+        let Some(Removals {
+            departed, notified, ..
+        }) = self.removals.as_deref_mut()
+        else {
+            return Vec::new();
+        };
+        notified.retain(|&(_, time)| now.since(time) < CHANGE_DELAY);
+        if notified.len() == MAX_STORING_NODES || notified.iter().any(|&(id, _)| id == peer) {
+            return Vec::new();
+        }
+        notified.push((peer, now));
+        departed.iter().copied().collect()
     }
 
     /// Takes the report of a peer, which also limits the outdated reports of other peers.
@@ -113,11 +154,6 @@ impl<A: Address> StoringNodes<A> {
     /// A peer has answered. `is_storing` says whether its response shows that it stores records.
     /// Returns whether the list of contacts has changed.
     pub(crate) fn on_response(&mut self, from: &Contact<A>, is_storing: bool, now: Now) -> bool {
-        let is_replaced = |node: &StoringNode<A>| {
-            node.contact.id != from.id && node.contact.address.overlaps(&from.address)
-        };
-        let has_replaced = !self.share_addresses && self.remove(now.monotonic, is_replaced);
-
         if let Some(known) = self
             .nodes
             .iter_mut()
@@ -126,10 +162,19 @@ impl<A: Address> StoringNodes<A> {
             let has_moved = !known.contact.address.overlaps(&from.address);
             known.contact = from.clone();
             known.last_seen = now.unix;
-            return has_moved || has_replaced;
+            return has_moved;
         }
 
         if is_storing {
+            if let Some(removals) = &mut self.removals {
+                removals.departed.retain(|&id| id != from.id);
+            }
+            // Only a new node replaces another node. Known nodes may swap their addresses.
+            if !self.share_addresses {
+                self.remove(now.monotonic, |node| {
+                    node.contact.address.overlaps(&from.address)
+                });
+            }
             self.nodes
                 .sort_by_key(|node| core::cmp::Reverse(node.last_seen));
             self.nodes.truncate(MAX_STORING_NODES - 1);
@@ -140,7 +185,7 @@ impl<A: Address> StoringNodes<A> {
             });
             self.changing_until = now.monotonic + CHANGE_DELAY;
         }
-        is_storing || has_replaced
+        is_storing
     }
 
     /// Removes a node, and returns whether it was known.
@@ -159,9 +204,11 @@ impl<A: Address> StoringNodes<A> {
         if removed == 0 {
             return false;
         }
-        self.removed = u16::try_from(self.count_removed(now) + removed).unwrap_or(u16::MAX);
-        self.removed_until = now + CHANGE_DELAY;
-        self.changing_until = self.removed_until;
+        let recent = self.count_removed(now) + removed;
+        self.changing_until = now + CHANGE_DELAY;
+        let removals = self.removals.get_or_insert_default();
+        removals.recent = recent;
+        removals.until = self.changing_until;
 
         let removed = u8::try_from(removed).unwrap_or(u8::MAX);
         for node in self.nodes.iter_mut().filter(|node| node.reported > 0) {

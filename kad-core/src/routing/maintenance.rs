@@ -236,6 +236,16 @@ impl Maintenance {
         due.sort_unstable_by_key(order);
         due.truncate(PINGS_PER_ROUND);
         self.last_pinged = due.last().map_or(self.last_pinged, order);
+
+        // Surplus contacts get the PINGs that are left.
+        let mut surplus = Vec::from_iter(
+            table
+                .surplus()
+                .filter(|entry| entry.last_seen < idle_before),
+        );
+        surplus.sort_unstable_by_key(order);
+        surplus.truncate(PINGS_PER_ROUND - due.len());
+        due.append(&mut surplus);
         due.iter().map(|entry| entry.contact.clone()).collect()
     }
 
@@ -249,7 +259,7 @@ impl Maintenance {
         closest_bucket: u32,
     ) {
         let buckets = if bucket >= sparse {
-            [sparse, closest_bucket]
+            [sparse, closest_bucket.max(sparse)]
         } else {
             [bucket, bucket]
         };
@@ -280,7 +290,13 @@ pub(crate) fn first_sparse_bucket<A: Address>(table: &RoutingTable<A>, k: usize)
         contacts += table.bucket_len(bucket);
         contacts < k
     });
-    Some(sparse.last().unwrap_or(closest_bucket))
+    let sparse = sparse.last().unwrap_or(closest_bucket);
+
+    // The limits of subnets keep a table small, although no single lookup finds all nodes.
+    if table.len() < k && table.len() + table.surplus().len() >= k {
+        return Some(1);
+    }
+    Some(sparse)
 }
 
 #[cfg(test)]

@@ -12,6 +12,9 @@
 //! contacts closest to this node's id always enter (`table/neighbourhood.rs`), and a share of a far
 //! bucket is open to contacts from a part of the key space that the bucket lacks
 //! (`table/gap_filling.rs`) and to faster ones (`table/proximity.rs`).
+//!
+//! A contact that stores records also replaces a contact that does not (`table/storing.rs`). A contact
+//! above the limit of its subnet gets only a free slot (`table/surplus.rs`).
 
 mod buckets;
 mod closest;
@@ -21,6 +24,10 @@ mod gap_filling;
 mod neighbourhood;
 mod proximity;
 mod responsibility;
+mod storing;
+mod surplus;
+
+use alloc::boxed::Box;
 
 use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;
@@ -41,6 +48,9 @@ pub struct RoutingTable<A> {
     /// The replacement caches: contacts that answered when their bucket was full, least recently
     /// seen first.
     replacements: Buckets<A>,
+    /// The contacts above the limits of their subnets, least recently seen first. Allocated for the
+    /// first such contact.
+    surplus: Option<Box<Buckets<A>>>,
 }
 
 /// The effect of a response on the table.
@@ -65,6 +75,8 @@ pub enum InsertResult<A> {
         /// lately.
         probe: Option<Contact<A>>,
     },
+    /// The contact is a [surplus contact](RoutingTable::surplus).
+    Surplus,
     /// The contact may not enter.
     Refused(RejectReason),
 }
@@ -85,7 +97,7 @@ pub enum ReplaceReason {
 pub enum RejectReason {
     /// The contact is this node itself.
     Own,
-    /// The table has too many contacts of its subnet.
+    /// The table has too many contacts of its subnet, and no slot for it as a surplus contact.
     Diversity,
 }
 
@@ -114,6 +126,7 @@ impl<A: Address> RoutingTable<A> {
             config,
             live: Buckets::new(),
             replacements: Buckets::new(),
+            surplus: None,
         }
     }
 
@@ -187,7 +200,8 @@ impl<A: Address> RoutingTable<A> {
             || self.is_neighbour(index, contact.id)
             || self.replaced_by_gap_filler(index, contact.id).is_some()
             || (!is_cache_full && self.replacements.get(index, contact.id).is_none());
-        fits && self.is_within_subnet_limits(index, contact)
+        fits && (self.is_within_subnet_limits(index, contact)
+            || self.would_accept_surplus(index, contact))
     }
 
     /// A contact has answered at this address, which replaces the known one unless the limit of its
@@ -208,7 +222,10 @@ impl<A: Address> RoutingTable<A> {
         if position.is_none_or(|position| bucket[position].contact.address != contact.address)
             && !self.is_within_subnet_limits(index, contact)
         {
-            return InsertResult::Refused(RejectReason::Diversity);
+            if position.is_some() {
+                return InsertResult::Refused(RejectReason::Diversity);
+            }
+            return self.insert_surplus(index, TableEntry::new(now, contact, rtt));
         }
         if let Some(position) = position {
             let bucket = self.live.bucket_mut(index);
@@ -216,6 +233,7 @@ impl<A: Address> RoutingTable<A> {
             bucket[position..].rotate_left(1);
             return InsertResult::Updated;
         }
+        self.remove_surplus(index, contact.id);
         let entry = match self.replacements.remove(index, contact.id) {
             Some(mut entry) => {
                 entry.on_response(now, contact, rtt);
@@ -256,12 +274,13 @@ impl<A: Address> RoutingTable<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
         };
-        if self
-            .replacements
-            .get(index, id)
-            .is_some_and(|entry| entry.contact == *contact)
-        {
-            self.replacements.remove(index, id);
+        for cache in core::iter::once(&mut self.replacements).chain(self.surplus.as_deref_mut()) {
+            if cache
+                .get(index, id)
+                .is_some_and(|entry| entry.contact == *contact)
+            {
+                cache.remove(index, id);
+            }
         }
         let mut bucket = self.live.bucket_mut(index).iter_mut();
         let Some(entry) = bucket.find(|entry| entry.contact == *contact) else {
@@ -284,6 +303,7 @@ impl<A: Address> RoutingTable<A> {
             return RemoveResult::Unknown;
         };
         self.replacements.remove(index, id);
+        self.remove_surplus(index, id);
         if self.live.remove(index, id).is_none() {
             return RemoveResult::Unknown;
         }
@@ -330,6 +350,7 @@ impl<A: Address> RoutingTable<A> {
     fn push(&mut self, index: u32, mut entry: TableEntry<A>) -> InsertResult<A> {
         entry.set_protected(self.protects_newcomers(index));
         self.live.push(index, entry);
+        self.trim_surplus(index);
         InsertResult::Added
     }
 

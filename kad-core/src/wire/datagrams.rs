@@ -257,6 +257,7 @@ mod tests {
         let response = Response::Nodes {
             closer: vec![from],
             peer_record: None,
+            stores: true,
         };
         let output = Output::Response { reply_to, response };
         let (_, answered) = b.encode(NOW, output).expect("it has an encoding");

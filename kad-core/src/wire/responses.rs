@@ -237,7 +237,9 @@ pub(super) fn read<A: EncodeAddress>(
                 unix,
                 observed,
                 version,
-                network_kind: NetworkKind::Open, // A flag of the header.
+                // The flags of the header replace these two fields.
+                network_kind: NetworkKind::Open,
+                stores: true,
             })
         }
         (kind::NODES, Request::FindNode { .. }) => {
@@ -246,6 +248,7 @@ pub(super) fn read<A: EncodeAddress>(
             Ok(Response::Nodes {
                 closer,
                 peer_record,
+                stores: true,
             })
         }
         (kind::VALUES, Request::FindValue(request)) => read_values(cx, body, request),

@@ -395,6 +395,7 @@ impl Choices<'_> {
             observed: 3,
             version: None,
             network_kind: kad_core::NetworkKind::Open,
+            stores: true,
         }
     }
 
@@ -402,6 +403,7 @@ impl Choices<'_> {
         Response::Nodes {
             closer: self.contacts(),
             peer_record: self.records().pop(),
+            stores: true,
         }
     }
 

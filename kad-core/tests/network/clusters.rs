@@ -245,7 +245,7 @@ fn an_unreachable_machine_still_counts_after_two_weeks() {
 }
 
 #[test]
-fn a_machine_no_longer_counts_once_another_one_answers_at_its_address() {
+fn a_machine_counts_until_a_new_machine_has_joined_at_its_address() {
     let mut world = machines(705, 3);
     let id = world.rng.key().to_node_id();
     world.add(id, &Arc::new(config()));
@@ -256,9 +256,9 @@ fn a_machine_no_longer_counts_once_another_one_answers_at_its_address() {
     assert!(
         world.nodes[0]
             .events
-            .contains(&Event::StoringNodeReplaced(old))
+            .contains(&Event::AddressReassigned(old))
     );
-    assert_eq!(next_put(&mut world, 0), (2, 2));
+    assert_eq!(next_put(&mut world, 0), (2, 3));
     let contacts = vec![world.contact(0)];
     assert!(
         world

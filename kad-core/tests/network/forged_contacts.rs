@@ -107,6 +107,7 @@ impl World {
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: closer(target),
                 peer_record: None,
+                stores: true,
             },
             Request::FindValue(ask) => Response::Values {
                 coverage: Coverage::Full,
@@ -122,6 +123,7 @@ impl World {
                 observed: to.address.clone(),
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                stores: true,
             },
         };
         let rtt = Some(ROUND_TRIP);

@@ -319,6 +319,7 @@ impl SingleNode {
             observed,
             version: None,
             network_kind: kad_core::NetworkKind::Open,
+            stores: true,
         };
         self.feed(Input::Response {
             id,

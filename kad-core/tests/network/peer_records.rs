@@ -131,6 +131,7 @@ fn a_peer_record_is_returned_only_for_its_exact_id_and_on_request() {
         Response::Nodes {
             closer,
             peer_record,
+            ..
         } => {
             assert!(!closer.is_empty());
             peer_record
@@ -193,7 +194,9 @@ fn a_node_with_a_busy_store_returns_contacts_without_a_peer_record() {
             peer_record: true,
         },
     );
-    assert!(matches!(answer, Response::Nodes { closer, peer_record: None } if !closer.is_empty()));
+    assert!(
+        matches!(answer, Response::Nodes { closer, peer_record: None, .. } if !closer.is_empty())
+    );
 }
 
 #[test]

@@ -203,6 +203,7 @@ fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
             observed,
             version: None,
             network_kind: kad_core::NetworkKind::Open,
+            stores: true,
         },
     ];
     let mut requester = Requester::new();
@@ -246,6 +247,7 @@ fn requests_to_one_host_are_limited_like_all_dials_to_unverified_addresses() {
     let response = Response::Nodes {
         closer: Vec::new(),
         peer_record: None,
+        stores: true,
     };
     let rtt = Some(Duration::from_millis(3));
     let result = requester.outcome(Some(Input::Response {

@@ -71,6 +71,7 @@ impl Node {
                 observed,
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                stores: true,
             },
         );
     }
@@ -88,6 +89,7 @@ fn nodes(closer: Vec<Peer>) -> Response<SocketAddr> {
     Response::Nodes {
         closer,
         peer_record: None,
+        stores: true,
     }
 }
 

@@ -81,7 +81,8 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
             codec().decode_response(NOW, frame, &asked),
             Ok(Response::Nodes {
                 closer,
-                peer_record
+                peer_record,
+                stores: true
             })
         );
     }

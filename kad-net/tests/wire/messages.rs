@@ -391,6 +391,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
                     observed,
                     version,
                     network_kind,
+                    stores: true,
                 },
             )
         },
@@ -409,6 +410,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             Response::Nodes {
                 closer,
                 peer_record,
+                stores: true,
             },
         )
     });

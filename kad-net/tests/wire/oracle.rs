@@ -235,7 +235,7 @@ proptest! {
                 let observed = observed.0.iter().map(v4).collect();
                 oracle!(&frame, (u64, Vec<V4>, Extensions), (unix.as_secs(), observed, extensions));
             }
-            Response::Nodes { closer, peer_record } => {
+            Response::Nodes { closer, peer_record, .. } => {
                 let extensions = peer_record.iter().map(|peer_record| (1, peer_record.as_bytes().to_vec())).collect();
                 oracle!(&frame, (Contacts<V4>, Extensions), (contacts(closer, v4), extensions));
             }
@@ -304,7 +304,7 @@ proptest! {
     #[test]
     fn contacts_of_the_other_family_have_the_same_bytes(closer in super::messages::contacts(Family::V6)) {
         let mirrored = contacts(&closer, v6);
-        let frame = codec().encode_response(NOW, &Response::Nodes { closer, peer_record: None }).unwrap();
+        let frame = codec().encode_response(NOW, &Response::Nodes { closer, peer_record: None, stores: true }).unwrap();
         oracle!(&frame, (Contacts<V6>, Extensions), (mirrored, none()));
     }
 }

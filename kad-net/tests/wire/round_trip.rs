@@ -79,7 +79,8 @@ fn messages_that_exceed_the_limits_of_the_core_are_not_encoded() {
     assert_eq!(
         encode(&Response::Nodes {
             closer,
-            peer_record: None
+            peer_record: None,
+            stores: true
         }),
         EncodeError::TooManyElements("contacts")
     );
@@ -88,7 +89,8 @@ fn messages_that_exceed_the_limits_of_the_core_are_not_encoded() {
     assert_eq!(
         encode(&Response::Nodes {
             closer,
-            peer_record: None
+            peer_record: None,
+            stores: true
         }),
         EncodeError::TooManyElements("sockets")
     );
@@ -218,6 +220,7 @@ fn contacts_outside_of_the_scope_are_dropped_and_counted() {
             &Response::Nodes {
                 closer,
                 peer_record: None,
+                stores: true,
             },
         )
         .unwrap();
@@ -232,6 +235,7 @@ fn contacts_outside_of_the_scope_are_dropped_and_counted() {
             contact(4, &["[2001:db8::1]:4000"]),
         ],
         peer_record: None,
+        stores: true,
     };
     let clone = global.clone();
     assert_eq!(clone.decode_response(NOW, frame, &asked), Ok(expected));
@@ -255,4 +259,21 @@ fn a_request_carries_the_external_address_of_its_sender_beside_other_extensions(
         (decoded.external_address, decoded.request),
         (address, request)
     );
+}
+
+#[test]
+fn a_response_says_whether_its_sender_stores_records() {
+    let asked = Request::FindNode {
+        target: kad_core::Key::default(),
+        peer_record: false,
+    };
+    for stores in [true, false] {
+        let response = Response::Nodes {
+            closer: widest_contacts(1),
+            peer_record: None,
+            stores,
+        };
+        let frame = codec().encode_response(NOW, &response).unwrap();
+        assert_eq!(codec().decode_response(NOW, frame, &asked), Ok(response));
+    }
 }

@@ -329,6 +329,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         observed: contact(1, &[socket]).address,
         version: version.map(Into::into),
         network_kind: kad_core::NetworkKind::Open,
+        stores: true,
     };
     let values = |found, next, closer| Response::Values {
         coverage: Coverage::Full,
@@ -392,6 +393,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             Response::Nodes {
                 closer: closer(),
                 peer_record: None,
+                stores: true,
             },
         ),
         (
@@ -403,6 +405,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             Response::Nodes {
                 closer: closer(),
                 peer_record: Some(peer_record()),
+                stores: true,
             },
         ),
         (

@@ -141,12 +141,14 @@ impl<'a> Members<'a> {
             .is_some_and(|membership| membership.revocation(id).is_some())
     }
 
-    /// Whether any key of the member with this name was revoked.
-    pub(crate) fn was_revoked(&self, name: &MemberName) -> bool {
+    /// The ids of the revoked keys that have had this name.
+    pub(crate) fn revoked_keys(&self, name: &MemberName) -> Vec<NodeId> {
         let all = self.membership().map(Membership::certificates);
         all.into_iter()
             .flatten()
-            .any(|certificate| certificate.name() == name && self.is_revoked(certificate.id()))
+            .filter(|certificate| certificate.name() == name && self.is_revoked(certificate.id()))
+            .map(|certificate| certificate.id())
+            .collect()
     }
 
     /// The id for which a name stands. An id is returned unchanged, in any network.

@@ -17,6 +17,10 @@ pub(crate) struct Table<const N: usize, V = ()> {
 
 impl<const N: usize, V: Serialize + DeserializeOwned> Table<N, V> {
     pub(crate) const fn new(prefix: &'static str) -> Self {
+        assert!(
+            prefix.len() + N * size_of::<Key>() <= Meta::MAX_KEY_BYTES,
+            "the prefix is too long"
+        );
         Self {
             prefix,
             value: PhantomData,

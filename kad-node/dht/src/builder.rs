@@ -31,6 +31,7 @@ use kad_store::{Backend, Limits};
 pub use self::applications::{Attachment, ClosedNetwork};
 pub use self::local_network::Mdns;
 use self::mainline::MainlineSettings;
+use crate::connectivity::given_address::GivenAddress;
 use crate::connectivity::join::CHECK_TIMEOUT;
 use crate::engine::handlers::{Call, HandlerList};
 use crate::environment::Environment;
@@ -82,7 +83,7 @@ pub struct Builder {
 
     listen: Vec<SocketAddr>,
     default_port: u16,
-    external_address: Option<SocketAddr>,
+    external_address: Option<GivenAddress>,
     socket: Option<Arc<dyn DatagramSocket>>,
     peers: Vec<Peer>,
     data: Option<PathBuf>,
@@ -186,7 +187,8 @@ impl Builder {
         self
     }
 
-    /// The name of the network. Default [`DEFAULT_NETWORK`].
+    /// The name of the network. Default [`DEFAULT_NETWORK`]. Give each deployment a name of its own:
+    /// two networks of one name merge for good once any node joins both.
     #[must_use]
     pub fn network(mut self, name: impl Into<String>) -> Self {
         self.network = name.into();
@@ -268,10 +270,16 @@ impl Builder {
     /// the listening address. Peers list the node there, [`ModePolicy::Auto`] becomes server mode,
     /// and no port mapping is requested. Default: peers list the source address of the node's
     /// packets.
+    ///
+    /// A [`Peer`] may have a host name, which the node resolves every 10 s. Its id is ignored.
     #[must_use]
-    pub fn external_address(mut self, address: SocketAddr) -> Self {
-        self.external_address = Some(address);
+    pub fn external_address(mut self, address: impl Into<Peer>) -> Self {
+        self.external_address = Some(GivenAddress::new(address.into()));
         self
+    }
+
+    fn external_socket(&self) -> Option<SocketAddr> {
+        self.external_address.as_ref()?.socket()
     }
 
     /// Runs QUIC over this socket in place of UDP; `examples/unix_datagrams.rs` has one. The
@@ -283,7 +291,8 @@ impl Builder {
         self
     }
 
-    /// Adds a bootstrap node.
+    /// Adds a bootstrap node. Each address of a host name counts as a bootstrap node, and each attempt
+    /// to join resolves the name again.
     #[must_use]
     pub fn bootstrap(mut self, peer: impl Into<Peer>) -> Self {
         self.peers.push(peer.into());
@@ -335,8 +344,8 @@ impl Builder {
         self
     }
 
-    /// Whether the node stores records for others. Default true. Otherwise it still routes, and
-    /// stores its leased records. A network of such nodes stores nothing
+    /// Whether the node stores records for others. Default true. Otherwise it takes no place in a
+    /// replica set, still routes, and stores its leased records. A network of such nodes stores nothing
     /// (`docs/reference/security.md`).
     #[must_use]
     pub fn stores(mut self, stores: bool) -> Self {
@@ -344,9 +353,9 @@ impl Builder {
         self
     }
 
-    /// Whether the store of the node is deleted after the node has stopped. Default false. The other
-    /// machines then stop counting the node when it stops, as they do for a node with a store in
-    /// memory.
+    /// Whether the store of the node is deleted after the node has stopped. Default false. Its
+    /// [shutdown](Node::shutdown) then hands its records over, as for a store in memory, and the other
+    /// machines stop counting it.
     #[must_use]
     pub fn temporary(mut self, is_temporary: bool) -> Self {
         self.is_temporary = is_temporary;
@@ -540,7 +549,7 @@ impl Builder {
         self
     }
 
-    /// Whether to announce the node in the local network, and to join through nodes found there.
+    /// Whether to announce the node in the local network, and which nodes found there to dial.
     /// Default [`Mdns::Auto`]. Needs the feature `mdns`.
     #[must_use]
     pub fn mdns(mut self, mdns: Mdns) -> Self {

@@ -2,7 +2,9 @@
 
 pub(crate) mod backoff;
 pub(crate) mod duplicate;
+pub(crate) mod dynamic_dns;
 pub(crate) mod firewall;
+pub(crate) mod given_address;
 pub(crate) mod interfaces;
 pub(crate) mod join;
 #[cfg(feature = "mainline")]

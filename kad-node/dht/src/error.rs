@@ -345,6 +345,20 @@ pub enum JoinError {
     Stopped,
 }
 
+impl JoinError {
+    /// The error of a bootstrap node that explains the failure best. An answer, such as a refusal or
+    /// another id, comes before a missing answer.
+    #[must_use]
+    pub fn main_cause(&self) -> Option<&PeerError> {
+        match self {
+            Self::Unreachable { bootstrap, .. } => bootstrap
+                .iter()
+                .max_by_key(|error| error.kind.specificity()),
+            _ => None,
+        }
+    }
+}
+
 /// Addresses that are listed for each reason; further ones are counted.
 const MAX_LISTED: usize = 4;
 

@@ -48,8 +48,9 @@ pub use self::engine::handlers::Call;
 pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
 pub use self::node::operations::{Get, Put, Watch};
 pub use self::node::{
-    Answers, CallError, Change, Closest, DEFAULT_TTL, Node, NodeLocation, Pair, PeerAnswer, Pong,
-    Provider, ReplicaCount, ShutdownReport, SignedValue, Stored, Value, topic_key,
+    Answers, CallError, Change, Closest, DEFAULT_TTL, Handover, Node, NodeLocation, Pair,
+    PeerAnswer, Pong, Provider, ReplicaCount, ShutdownReport, SignedValue, Stored, Value,
+    topic_key,
 };
 pub use self::peer::Peer;
 pub use self::storage::validator::{
@@ -87,7 +88,7 @@ pub mod diagnostics {
     pub use crate::engine::address_filter::IgnoredAddress;
     pub use crate::engine::join_state::JoinState;
     pub use crate::node::{
-        ApplicationProblem, Diagnostics, Health, HealthProblem, HealthState, NodeStats,
+        ApplicationProblem, Diagnostics, Health, HealthProblem, HealthState, NodeStats, NotReady,
         PeerContacts,
     };
     pub use crate::storage::StorageStats;

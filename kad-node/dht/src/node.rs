@@ -7,6 +7,7 @@ mod connect;
 mod diagnostics;
 mod extend_ttl;
 mod external_address;
+mod handover;
 mod health;
 pub(super) mod holders;
 pub(super) mod hooks;
@@ -18,6 +19,7 @@ pub(super) mod operations;
 pub(super) mod pairs;
 mod peers;
 mod query;
+mod readiness;
 mod records;
 mod results;
 mod signed;
@@ -53,6 +55,7 @@ pub use self::connect::{ConnectError, Destination};
 pub use self::diagnostics::Diagnostics;
 pub use self::extend_ttl::Extended;
 use self::external_address::ObservedAddresses;
+pub use self::handover::Handover;
 pub use self::health::{ApplicationProblem, Health, HealthProblem, HealthState};
 pub(super) use self::hooks::Applications;
 pub use self::leave::{Cluster, ForgetError, LeaveError, LeaveProgress};
@@ -61,6 +64,7 @@ pub use self::locate::NodeLocation;
 pub use self::many::{BatchReport, KeyOutcome};
 pub use self::peers::{Ban, Peers};
 pub use self::query::{Answers, PeerAnswer};
+pub use self::readiness::NotReady;
 pub use self::records::topic_key;
 pub use self::results::{
     Closest, Pair, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
@@ -69,6 +73,7 @@ pub(super) use self::typed::CatchPanics;
 pub use self::watch::Change;
 pub(crate) use self::watch::Subscriptions;
 use crate::connectivity::duplicate::Conflict;
+use crate::connectivity::given_address::GivenAddress;
 use crate::connectivity::mode::Reachability;
 use crate::connectivity::peer_record::PublisherHandle;
 use crate::engine::address_filter::AddressFilter;
@@ -130,7 +135,9 @@ pub(super) struct Inner {
     pub(super) saved: Weak<SavedState>,
     pub(super) addresses: Arc<AddressFilter>,
     /// The external address that the user has given.
-    pub(super) external_address: Option<SocketAddr>,
+    pub(super) external_address: Option<GivenAddress>,
+    /// Whether the records end with the process.
+    pub(super) is_temporary: bool,
     /// The addresses at which contacts have last seen this node.
     pub(super) observed: ObservedAddresses,
     pub(super) network_kind: Receiver<NetworkKind>,
@@ -181,6 +188,9 @@ pub struct ShutdownReport {
     pub contacts: usize,
     /// Records in the store.
     pub records: u64,
+    /// What has become of records that end with the process. `None` if the store outlasts the process,
+    /// or if the node stores nothing for others.
+    pub handover: Option<Handover>,
 }
 
 /// Counters of a node.
@@ -393,16 +403,21 @@ impl Node {
     /// 60 s at most.
     ///
     /// The node withdraws its peer record, which takes a second at most, refuses new work,
-    /// cancels queries, flushes the store, saves the contacts, and closes the connections. It hands
-    /// no records over; a node that will not return should [`leave`](Cluster::leave) first. It
-    /// waits at most 5 s for the store.
+    /// cancels queries, flushes the store, saves the contacts, and closes the connections. It waits
+    /// at most 5 s for the store.
+    ///
+    /// A server whose store is in memory or [temporary](crate::Builder::temporary) first hands its
+    /// records over to the nodes that stay, for at most 7 s: see [`ShutdownReport::handover`]. Any
+    /// other node that will not return should [`leave`](Cluster::leave) first.
     ///
     /// # Errors
     /// [`NodeError::Stopped`] if it was called before.
     pub async fn shutdown(&self) -> Result<ShutdownReport, NodeError> {
         // Other handles may keep writing, so the wait has a limit.
         let _ = tokio::time::timeout(QUERY_TIMEOUT, self.background_writes_ended()).await;
-        self.stop().await
+        let handover = self.hand_over().await;
+        let report = self.stop().await?;
+        Ok(ShutdownReport { handover, ..report })
     }
 
     /// Stops the node without waiting for its writes.

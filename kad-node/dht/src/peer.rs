@@ -7,15 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures::stream::{self, StreamExt as _};
 use kad_core::{Contact, ErrorChain, NodeId};
+use kad_net::admission::AdmissionError;
 use kad_net::quic::{NodeAddress, QuicError};
 use kad_net::{Transport, TransportError as _, WireAddress as _};
 use tokio::time::timeout;
 
 use crate::transport::NodeTransport;
 
-/// The number of addresses of one host name that are tried.
-const MAX_ADDRESSES: usize = 8;
+/// The addresses of one host name that are used, in the order of the resolver.
+const MAX_ADDRESSES: usize = 256;
+
+/// Addresses that are dialled concurrently.
+pub(crate) const MAX_DIALS: usize = 16;
 
 /// Timeout of name resolution: two tries of common resolvers.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,8 +31,8 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(6);
 /// Returns the addresses that mDNS has found for a node; none if it is unknown.
 pub(crate) type MdnsAddresses = Box<dyn Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync>;
 
-/// A bootstrap node, by host name or address. If the id is given, another node at this address is
-/// rejected.
+/// A node by its host name or address. If the id is given, another node at this address is
+/// rejected. Each address of a [bootstrap](crate::Builder::bootstrap) name is a bootstrap node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     /// The expected node id, if known.
@@ -39,7 +44,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Resolves the host name to one to eight addresses.
+    /// Resolves the host name to 1 to 256 addresses.
     ///
     /// # Errors
     /// [`PeerErrorKind::Unresolved`].
@@ -57,7 +62,7 @@ impl Peer {
         Ok(addresses)
     }
 
-    fn error(&self, kind: PeerErrorKind) -> PeerError {
+    pub(crate) fn error(&self, kind: PeerErrorKind) -> PeerError {
         PeerError {
             peer: self.clone(),
             kind,
@@ -97,6 +102,42 @@ pub enum PeerErrorKind {
     /// The address belongs to this node.
     #[error("it is this node itself")]
     ThisNode,
+    /// The address belongs to this absent machine of the cluster, but a node of another cluster
+    /// answers there.
+    #[error("a node of another cluster answers there, in place of node {0}")]
+    OtherCluster(NodeId),
+    /// The address is link-local in IPv6. Peers could not pass it on, as it needs an interface.
+    #[error("a link-local IPv6 address cannot be dialled")]
+    LinkLocal,
+}
+
+impl PeerErrorKind {
+    /// How much the error says about a peer with several addresses. An answer says more than
+    /// silence, and silence says more than an address that was not dialled.
+    pub(crate) fn specificity(&self) -> u8 {
+        match self {
+            Self::Unresolved(_) | Self::NoUsableAddress | Self::LinkLocal => 0,
+            Self::Transport(error) if error.downcast_ref() == Some(&QuicError::NoSocket) => 0,
+            Self::ThisNode => 1,
+            _ if self.is_unanswered() => 2,
+            _ => 3,
+        }
+    }
+
+    /// Whether packets were sent and no answer came, as when the node is down or a firewall blocks
+    /// UDP. The errors of other transports than QUIC count as that, unless a peer was refused.
+    #[must_use]
+    pub fn is_unanswered(&self) -> bool {
+        match self {
+            Self::Timeout => true,
+            Self::Transport(error) => match error.downcast_ref() {
+                Some(QuicError::Unreachable { .. } | QuicError::Lost { .. }) => true,
+                Some(_) => false,
+                None => !error.is::<AdmissionError>(),
+            },
+            _ => false,
+        }
+    }
 }
 
 impl PeerError {
@@ -207,18 +248,41 @@ impl fmt::Display for Peer {
     }
 }
 
-/// Finds the contact at an address given by the user.
+/// Finds the contact at an address given by the user; for a name, the first contact that answers.
 pub(crate) async fn identify(
     transport: &NodeTransport,
     peer: &Peer,
 ) -> Result<Contact<NodeAddress>, PeerError> {
     let sockets = peer.resolve().await?;
+    let dials = stream::iter(sockets).map(|socket| identify_socket(transport, peer, socket));
+    let mut dials = dials.buffer_unordered(MAX_DIALS);
+    let mut best_error = peer.error(PeerErrorKind::NoUsableAddress);
+    while let Some(result) = dials.next().await {
+        match result {
+            Ok(contact) => return Ok(contact),
+            Err(error) if error.kind.specificity() >= best_error.kind.specificity() => {
+                best_error = error;
+            }
+            Err(_) => {}
+        }
+    }
+    Err(best_error)
+}
+
+/// Finds the contact at one address of a peer.
+pub(crate) async fn identify_socket(
+    transport: &NodeTransport,
+    peer: &Peer,
+    socket: SocketAddr,
+) -> Result<Contact<NodeAddress>, PeerError> {
+    if matches!(socket.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local()) {
+        return Err(peer.error(PeerErrorKind::LinkLocal));
+    }
     let address =
-        NodeAddress::new(&sockets).ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
+        NodeAddress::new(&[socket]).ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
     let contact = match identify_at(transport, &address).await {
-        // Any further address of the name may belong to another node.
         Err(PeerErrorKind::Transport(error))
-            if sockets.len() == 1 && error.downcast_ref() == Some(&QuicError::SelfDial) =>
+            if error.downcast_ref() == Some(&QuicError::SelfDial) =>
         {
             transport.local()
         }

@@ -134,8 +134,8 @@ impl<'a> Internals<'a> {
 
     /// The address of [`Builder::external_address`].
     #[must_use]
-    pub fn given_external_address(self) -> Option<SocketAddr> {
-        self.node.inner.external_address
+    pub fn given_external_address(self) -> Option<crate::Peer> {
+        Some(self.node.inner.external_address.as_ref()?.given.clone())
     }
 
     /// Whether the node has its own QUIC transport, and so can [connect](Node::connect) to peers.

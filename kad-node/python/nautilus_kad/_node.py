@@ -95,7 +95,8 @@ class Node(Pairs, Records, Bans):
             data: The directory for its id, pins and replicas. By default a temporary directory, which `close` deletes.
                 It saves the other arguments for later starts; the option `--reset=KEY` returns one to its default.
             listen: UDP addresses such as "0.0.0.0:4000". By default port 4000 with `data`, or else any free port.
-            bootstrap: Nodes of the network, as `HOST:PORT`.
+            bootstrap: Nodes of the network, as `HOST:PORT`. Without `data`, the node joins as a client, unless
+                `options` has `--mode=server`.
             network: The name of the network.
             join: The path of a join file from `kad-node member add`.
             options: Further flags of `kad-node run`, such as `["--max-storage", "5GB"]`.

@@ -24,7 +24,7 @@ from ._errors import KadError, StartFailed, from_problem
 START_TIMEOUT = 300
 
 # Seconds from SIGTERM to SIGKILL.
-STOP_TIMEOUT = 8
+STOP_TIMEOUT = 10
 
 TEMPORARY_PREFIX = "nautilus-kad-temporary-"
 

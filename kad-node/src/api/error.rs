@@ -8,12 +8,15 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use kad_core::quorum::Reason;
 use kad_core::{ErrorChain, QueryError, RecordError};
+use kad_net::admission::AdmissionError;
+use kad_net::quic::QuicError;
 
 use super::types::{Code, MissingReplicas, Problem, Replicas};
 use crate::files::directory::DirectoryError;
 use crate::files::pins::PinError;
 use crate::files::{GetFileError, PutFileError};
 use crate::pairs::PairsError;
+use crate::peers::PeerErrorKind;
 use crate::{JoinError, NodeError, ReplicaCount};
 
 pub(super) const STORE_REMEDY: &str = "make space on its disk, or replace the disk";
@@ -257,14 +260,18 @@ impl From<JoinError> for Problem {
     }
 }
 
-pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
+pub(super) fn join_remedy(error: &JoinError) -> &'static str {
     match error {
         JoinError::NoBootstrapNodes => {
             "give --bootstrap HOST:PORT, or find members with --mainline"
         }
-        JoinError::Unreachable { .. } => {
-            "check that its bootstrap nodes run, and that no firewall blocks UDP"
-        }
+        JoinError::Unreachable {
+            lookup: Some(QueryError::NotAdmitted),
+            ..
+        } => REFUSED_REMEDY,
+        JoinError::Unreachable { .. } => error
+            .main_cause()
+            .map_or(SILENCE_REMEDY, |cause| peer_remedy(&cause.kind)),
         JoinError::MainlineUnreachable(_) => {
             "give a node of that DHT with --mainline-entry IP:PORT, or a member with --bootstrap \
              HOST:PORT"
@@ -275,6 +282,46 @@ pub(super) const fn join_remedy(error: &JoinError) -> &'static str {
         }
         JoinError::Stopped => "start it again",
         _ => "'kad-node status' says what to do",
+    }
+}
+
+const SILENCE_REMEDY: &str =
+    "check that the bootstrap nodes are running, and that no firewall blocks UDP";
+
+const REFUSED_REMEDY: &str = "ask its operator about its bans and its rule for peers; a network of \
+                              members admits only nodes that run with --join FILE";
+
+/// The remedy for a bootstrap node that cannot be used. Only a missing answer suggests a firewall.
+fn peer_remedy(kind: &PeerErrorKind) -> &'static str {
+    match kind {
+        PeerErrorKind::Unresolved(_) => "check the host name, or give an IP address",
+        PeerErrorKind::NoUsableAddress | PeerErrorKind::LinkLocal => {
+            "give a private or public address of that machine"
+        }
+        PeerErrorKind::OtherNode(_) => {
+            "if that node has a new key, change or leave out the id in --bootstrap"
+        }
+        PeerErrorKind::ThisNode => "start a second node, or give another node with --bootstrap",
+        PeerErrorKind::OtherCluster(_) => {
+            "change the address in --bootstrap; to join that cluster, run 'kad-node admin forget ID'"
+        }
+        PeerErrorKind::Transport(error) if !kind.is_unanswered() => {
+            match (error.downcast_ref(), error.downcast_ref()) {
+                (Some(QuicError::OtherNetwork), _) => {
+                    "give its --network and parameters; a network of members admits only nodes that \
+                 run with --join FILE"
+                }
+                (Some(QuicError::NoSocket), _) => {
+                    "give an address in a family for which this node has a socket and a route"
+                }
+                (Some(QuicError::Admission(error)), _) | (_, Some(error)) => match error {
+                    AdmissionError::Refused => REFUSED_REMEDY,
+                    _ => "check this node's deny list, its bans and its rule for peers",
+                },
+                _ => "try again later, or give another node with --bootstrap",
+            }
+        }
+        _ => SILENCE_REMEDY,
     }
 }
 

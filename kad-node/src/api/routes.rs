@@ -107,8 +107,15 @@ pub(super) fn without_token() -> Router<Api> {
         .route("/downloads/{ticket}", get(browsers::download))
 }
 
-pub(super) fn monitoring() -> Router<Api> {
+/// The probes of orchestrators, which need no token.
+pub(super) fn probes() -> Router<Api> {
     Router::new()
+        .route("/livez", get(node::livez))
+        .route("/readyz", get(node::readyz))
+}
+
+pub(super) fn monitoring() -> Router<Api> {
+    probes()
         .route("/metrics", get(metrics::respond))
         .route("/health", get(node::health))
 }

@@ -17,11 +17,12 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kad_core::ErrorChain;
+use nix::sys::resource::{Resource, getrlimit};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::either::Either;
 
 /// Connections of one listener. A further connection replaces the oldest idle connection, or waits.
@@ -39,6 +40,18 @@ const LINGER: Duration = Duration::from_secs(2);
 
 /// The pause while no further connection fits.
 const FULL_DELAY: Duration = Duration::from_millis(10);
+
+/// A younger connection is not idle, as its first request may not have been read yet.
+const MIN_IDLE_AGE: Duration = Duration::from_millis(250);
+
+/// The connections of one listener. Two full listeners leave a quarter of the process's file
+/// descriptors to the store and the transport.
+pub(super) fn connection_limit() -> usize {
+    let descriptors = getrlimit(Resource::RLIMIT_NOFILE)
+        .ok()
+        .and_then(|(soft, _)| usize::try_from(soft).ok());
+    (descriptors.unwrap_or(usize::MAX) / 8 * 3).clamp(1, MAX_CONNECTIONS)
+}
 
 /// A socket for [`serve`].
 #[derive(Debug)]
@@ -82,14 +95,15 @@ impl<S: Sync> FromRequestParts<S> for Connection {
 
 /// Serves HTTP/1.1 until the future is dropped, which closes all connections except tunnels.
 ///
-/// A client has 8 s for its headers. With 2,048 connections, or without a free file descriptor, the
-/// oldest idle connection is closed for a new connection.
+/// A client has 8 s for its headers. A listener has up to 2,048 connections, and 3/8 of the process's
+/// limit on open files. At that limit, the oldest idle connection is closed for a new connection.
 pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
     let listener = listener.into();
     let mut tasks = JoinSet::new();
-    let mut open: VecDeque<(Connection, AbortHandle)> = VecDeque::new();
+    let limit = connection_limit();
+    let mut open: VecDeque<(Connection, AbortHandle, Instant)> = VecDeque::new();
     loop {
-        let accepted = if open.len() < MAX_CONNECTIONS {
+        let accepted = if open.len() < limit {
             Some(listener.accept().await)
         } else {
             None
@@ -101,7 +115,7 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
                 tracing::error!(%error, "the task of an HTTP connection has panicked");
             }
         }
-        open.retain(|(_, task)| !task.is_finished());
+        open.retain(|(_, task, _)| !task.is_finished());
         match accepted {
             Some(Ok(stream)) => {
                 let connection = Connection {
@@ -111,15 +125,18 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
                 open.push_back((
                     connection.clone(),
                     tasks.spawn(serve_connection(stream, connection, router.clone())),
+                    Instant::now(),
                 ));
                 continue;
             }
             Some(Err(error)) => tracing::debug!(%error, "an HTTP connection could not be accepted"),
-            None if open.len() < MAX_CONNECTIONS => continue,
-            None => tracing::debug!("a listener has its {MAX_CONNECTIONS} HTTP connections"),
+            None if open.len() < limit => continue,
+            None => tracing::debug!("a listener has its {limit} HTTP connections"),
         }
-        match open.iter().find(|(connection, _)| connection.is_idle()) {
-            Some((_, task)) => {
+        match open.iter().find(|(connection, _, accepted)| {
+            connection.is_idle() && accepted.elapsed() >= MIN_IDLE_AGE
+        }) {
+            Some((_, task, _)) => {
                 task.abort();
                 tasks.join_next().await;
             }

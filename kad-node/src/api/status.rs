@@ -51,7 +51,7 @@ impl Api {
         Ok(Status {
             warnings: [
                 self.warnings(&health, &stats),
-                network::warnings(node).await?,
+                network::warnings(node, options).await?,
             ]
             .concat(),
             health,

@@ -14,7 +14,7 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-use super::server::Connection;
+use super::server::{Connection, connection_limit};
 use super::types::{Code, Problem};
 
 /// Bytes per second that keep a turn.
@@ -29,6 +29,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The patience of a queue, however many requests wait.
 const MIN_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The watches and other event streams of all listeners together.
+pub(super) const MAX_EVENT_STREAMS: usize = 512;
+
+/// Event streams leave a third of the connections of a listener to other requests.
+pub(super) fn event_stream_limit() -> usize {
+    (connection_limit() * 2 / 3).min(MAX_EVENT_STREAMS)
+}
 
 /// The pieces of a response.
 pub(super) type Pieces = BoxStream<'static, Result<Bytes, Problem>>;
@@ -57,7 +65,7 @@ impl Default for Queues {
             downloads: Queue::new(128, Duration::from_secs(5)),
             gateway: Queue::new(64, Duration::from_secs(5)),
             batches: Queue::new(16, Duration::from_secs(5)),
-            event_streams: Arc::new(Semaphore::new(512)),
+            event_streams: Arc::new(Semaphore::new(event_stream_limit())),
         }
     }
 }

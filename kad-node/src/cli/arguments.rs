@@ -56,7 +56,10 @@ pub(crate) struct JoinArgs {
     /// other public nodes]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     mainline_entry: Vec<Peer>,
-    /// Disable mDNS discovery on the local network
+    /// Also join unknown nodes that mDNS finds, even on loopback
+    #[arg(long, conflicts_with = "no_mdns")]
+    mdns: bool,
+    /// Do not use mDNS
     #[arg(long)]
     no_mdns: bool,
     /// Kind of network [default: cluster for members; private at
@@ -183,7 +186,7 @@ impl ChunkArgs {
 impl JoinArgs {
     /// Whether the command line says how to find the first peer.
     pub(crate) fn has_bootstrap_flag(&self) -> bool {
-        self.mainline || !self.bootstrap.is_empty()
+        self.mainline || self.mdns || !self.bootstrap.is_empty()
     }
 
     /// The first given flag that only affects a node which the command itself starts.
@@ -221,6 +224,8 @@ impl JoinArgs {
         settings.mainline |= self.mainline;
         settings.mainline_entry = given_or(&self.mainline_entry, &settings.mainline_entry);
         settings.mdns &= !self.no_mdns;
+        settings.mdns |= self.mdns;
+        settings.mdns_discovery |= self.mdns;
         settings.network_kind = self.network_kind.or(settings.network_kind);
         settings.allow_private_addresses |= self.allow_private_addresses;
 

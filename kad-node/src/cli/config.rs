@@ -40,8 +40,11 @@ const MAX_BYTES: u64 = 1 << 20;
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Settings {
     pub(crate) listen: Vec<SocketAddr>,
-    #[serde(deserialize_with = "values::external_address")]
-    pub(crate) external_address: Option<SocketAddr>,
+    #[serde(
+        serialize_with = "values::optional_text",
+        deserialize_with = "values::external_address"
+    )]
+    pub(crate) external_address: Option<Peer>,
     pub(crate) allow_private_addresses: bool,
     #[serde(
         serialize_with = "values::texts",
@@ -108,7 +111,7 @@ pub(crate) struct Settings {
     pub(crate) relay: bool,
     pub(crate) port_mapping: bool,
     pub(crate) mdns: bool,
-    pub(crate) mdns_on_loopback: bool,
+    pub(crate) mdns_discovery: bool,
     pub(crate) deny: Option<PathBuf>,
     pub(crate) log: String,
     pub(crate) log_format: LogFormat,
@@ -154,7 +157,7 @@ impl Default for Settings {
             relay: true,
             port_mapping: true,
             mdns: true,
-            mdns_on_loopback: false,
+            mdns_discovery: false,
             deny: None,
             log: "info".to_owned(),
             log_format: LogFormat::Text,
@@ -471,9 +474,15 @@ impl Settings {
     }
 
     /// A node that joins this network. It uses mDNS in the given mode, unless the settings disable
-    /// that.
+    /// mDNS or ask for discovery.
     pub(crate) fn builder(&self, mdns: Mdns) -> Result<Builder, Failure> {
-        let mdns = if self.mdns { mdns } else { Mdns::Off };
+        let mdns = if !self.mdns {
+            Mdns::Off
+        } else if self.mdns_discovery {
+            Mdns::Always
+        } else {
+            mdns
+        };
         let mut builder = self.network_builder()?.mainline(self.mainline).mdns(mdns);
         for entry_point in &self.mainline_entry {
             builder = builder.mainline_entry(entry_point.clone());

@@ -79,13 +79,7 @@ pub(crate) fn client(builder: Builder, keypair: Keypair) -> Builder {
 
 /// A node that only sends DHT requests.
 pub(crate) fn dht_client(settings: &Settings) -> Result<Builder, Failure> {
-    // With a bootstrap node, the command does not wait for mDNS.
-    let mdns = if settings.bootstrap.is_empty() {
-        Mdns::ListenOnly
-    } else {
-        Mdns::Off
-    };
-    Ok(client(settings.builder(mdns)?, client_key(None)?))
+    Ok(client(settings.builder(Mdns::Off)?, client_key(None)?))
 }
 
 #[cfg(test)]

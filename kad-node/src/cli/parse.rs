@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytesize::ByteSize;
 use kad_core::{Key, UnixTime};
 
+use crate::Peer;
 use crate::api::types::Timestamp;
 use crate::files::Parity;
 use crate::files::pins::MAX_KEEP;
@@ -88,17 +89,23 @@ pub(crate) fn parse_parity(text: &str) -> Result<Parity, String> {
     text.parse().map_err(|error| format!("{error}; or none"))
 }
 
-/// An address that peers can dial.
-pub(crate) fn parse_external_address(text: &str) -> Result<SocketAddr, String> {
-    let address = text
-        .parse()
-        .ok()
-        .filter(|address| Scope::Any.admits(*address));
-    let address = address.ok_or(
-        "give the IP address and the UDP port at which peers reach this node, such as \
-         192.0.2.7:14000",
-    )?;
-    Ok(SocketAddr::new(address.ip().to_canonical(), address.port()))
+/// An address that peers can dial, or a host name with a port.
+pub(crate) fn parse_external_address(text: &str) -> Result<Peer, String> {
+    let is_name = |peer: &Peer| {
+        peer.id.is_none() && peer.host.contains(char::is_alphabetic) && !peer.host.contains(':')
+    };
+    let peer = match text.parse() {
+        Ok(address) if Scope::Any.admits(address) => {
+            Some(SocketAddr::new(address.ip().to_canonical(), address.port()).into())
+        }
+        Ok(_) => None,
+        Err(_) => text.parse().ok().filter(is_name),
+    };
+    peer.ok_or_else(|| {
+        "give the IP address or host name and the UDP port at which peers reach this node, such as \
+         192.0.2.7:14000"
+            .to_owned()
+    })
 }
 
 /// A number of at least 1.

@@ -92,7 +92,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let node = signals.interruptible(spawning).await?;
     drop(starting);
 
-    let api = Api::new(node.clone(), api_options(settings, data));
+    let api = Api::new(node.clone(), api_options(&args, settings, data));
     let mut tasks = JoinSet::new();
     if let Some(socket) = socket {
         tasks.spawn(serve(socket, api.router()));
@@ -139,7 +139,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .interruptible(shut_down(
             &node,
             has_left,
-            data,
+            data.filter(|_| !args.temporary),
             external_store::describe(settings),
         ))
         .await?;
@@ -249,12 +249,12 @@ async fn spawn(
     Ok(node)
 }
 
-fn api_options(settings: &Settings, data: Option<&DataDirectory>) -> ApiOptions {
+fn api_options(args: &Args, settings: &Settings, data: Option<&DataDirectory>) -> ApiOptions {
     ApiOptions {
         data: data.map(|data| data.path.clone()),
         external_store: external_store::describe(settings),
-        mode: settings.mode.into(),
-        external_address: settings.external_address,
+        mode: args.mode_policy(settings),
+        external_address: settings.external_address.clone(),
         ..ApiOptions::default()
     }
 }

@@ -147,10 +147,10 @@ impl Session {
             _ if args.has_bootstrap_flag() && node.data.is_some() => {
                 let hint = "--data selects a running node, and the other flags start a temporary \
                             node";
-                return Err(
-                    Failure::usage("--data cannot be used with --bootstrap or --mainline")
-                        .with_hint(hint),
-                );
+                return Err(Failure::usage(
+                    "--data cannot be used with --bootstrap, --mainline or --mdns",
+                )
+                .with_hint(hint));
             }
             Some(data) if !args.has_bootstrap_flag() => {
                 let is_selected = is_selected(&data, &settings).await?;
@@ -248,6 +248,7 @@ impl Session {
                 })
                 .collect();
             settings.mainline = false;
+            settings.mdns_discovery = false;
             if settings.bootstrap.is_empty() {
                 return Err(Failure::new(Code::NoPeers, "the running node has no peers")
                     .with_hint("'kad-node status' says how to get peers"));

@@ -27,6 +27,7 @@ fn nodes(criterion: &mut Criterion) {
     let response = Response::Nodes {
         closer: (0..20).map(contact).collect(),
         peer_record: None,
+        stores: true,
     };
     let asked = Request::FindNode {
         target: Key::default(),

@@ -509,3 +509,124 @@ fn a_known_name_is_read_without_waiting_for_a_peer() {
         assert_eq!(network.elapsed(), began);
     });
 }
+
+#[test]
+fn pruning_keeps_the_last_version_with_all_replicas_and_drops_the_versions_in_between() {
+    testing::run(1, async |network| {
+        let [a, _b, mut nas] = family(&network, ["a", "b", "nas"]).await;
+        let night = async |seed| {
+            let (_, version) = a.put_version(&content(seed)).await.unwrap();
+            a.node.names().prune(&docs(), version.key, 2).await.unwrap();
+            BTreeSet::from_iter(pins(&a.node).await.iter().filter_map(|pin| pin.version))
+        };
+        night(1).await;
+        night(2).await;
+        network.crash(&nas.node).await;
+        for seed in 3..7 {
+            night(seed).await;
+        }
+        assert_eq!(night(7).await, [2, 6, 7].into());
+
+        nas.restart(&network).await;
+        wait_until_healthy(&[nas, a.clone()]).await;
+        assert_eq!(night(8).await, [7, 8].into());
+    });
+}
+
+#[test]
+fn collecting_garbage_keeps_the_chunks_of_a_put_with_a_ttl() {
+    for is_removed_first in [true, false] {
+        testing::run(1, async |network| {
+            let members = family(&network, ["a", "b", "c"]).await;
+            let [a, b, c] = &members;
+            let bytes = content(0);
+            let pinned = a.put("notes", &bytes).await;
+            network.sleep(MINUTE).await;
+
+            // The file with the TTL is another file with some of the same chunks.
+            let part = &bytes[..3 * CHUNK];
+            if is_removed_first {
+                a.node.pins().remove(pinned, None).await.unwrap();
+            }
+            let options = PutFileOptions::default().ttl(12 * HOUR);
+            let stored = b.node.files().put(part, options, |_| ()).await.unwrap();
+            if !is_removed_first {
+                a.node.pins().remove(pinned, None).await.unwrap();
+            }
+            for member in &members {
+                member.node.pins().collect_garbage(false).await.unwrap();
+            }
+
+            pass(&network, 11 * HOUR).await;
+            assert!(read(&c.node, stored.key).await.unwrap() == part);
+            pass(&network, DAY).await;
+            assert!(!c.has_chunk(&bytes[..CHUNK]));
+        });
+    }
+}
+
+#[test]
+fn a_removed_pin_is_listed_only_while_a_member_has_its_chunks() {
+    testing::run(1, async |network| {
+        let [a, b, laptop] = family(&network, ["a", "b", LAPTOP]).await;
+        let key = laptop.put("notes", &content(0)).await;
+        pass(&network, 2 * DAY).await;
+        laptop.node.pins().remove(key, None).await.unwrap();
+        let newcomer = Machine::start(&network, "c", 0).await;
+        network.sleep(MINUTE).await;
+
+        a.node.pins().collect_garbage(false).await.unwrap();
+        for member in [&laptop, &newcomer] {
+            assert_eq!(member.removed_pins().await.len(), 1);
+        }
+        b.node.cluster().leave(|_| ()).await.unwrap();
+        b.node.shutdown().await.unwrap();
+        for member in [&laptop, &newcomer] {
+            assert_eq!(member.removed_pins().await, []);
+        }
+    });
+}
+
+#[test]
+fn after_a_second_theft_a_new_member_gets_the_same_pins_without_the_entries_of_the_thieves() {
+    testing::run(1, async |network| {
+        let [a, b, laptop] = family(&network, ["a", "b", LAPTOP]).await;
+        let kept = laptop.put("kept", &content(0)).await;
+        let removed = laptop.put("removed", &content(1)).await;
+        let authority = authority();
+        let steal = async |stolen: &Machine| {
+            pass(&network, HOUR).await;
+            let before = network.now();
+            network.sleep(MINUTE).await;
+            for number in 0..50 {
+                stolen.put(&format!("junk {number}"), b"junk").await;
+            }
+            let name = &stolen.name;
+            a.node
+                .members()
+                .revoke_now(&authority, &name.clone().into())
+                .await
+                .unwrap();
+
+            let used = b.used_bytes().await;
+            let pins = a.node.pins().authority(&authority).unwrap();
+            pins.recover(name, before, true).await.unwrap();
+            wait_until_healthy(&[a.clone(), b.clone()]).await;
+            assert!(b.used_bytes().await < used - 40 * kad_store::MIN_COUNTED_BYTES);
+        };
+        steal(&laptop).await;
+        let heir = a.add_heir(&network, &laptop.name).await;
+        heir.node.pins().remove(removed, None).await.unwrap();
+        steal(&heir).await;
+
+        let newcomer = Machine::start(&network, "c", 0).await;
+        pass(&network, 9 * DAY).await;
+        for member in [a, b, newcomer] {
+            assert_eq!(
+                Vec::from_iter(pins(&member.node).await.iter().map(|pin| pin.key)),
+                [kept]
+            );
+            assert!(read(&member.node, kept).await.unwrap() == content(0));
+        }
+    });
+}

@@ -210,7 +210,8 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     let [a, b] = machines.start(["a", "b"], &[]).await;
     let removed = put(&a, "removed", &content(0)).await;
     let contested = put(&a, "contested", &content(1)).await;
-    put_version(&a, None, 2).await;
+    // Pruning keeps it, as its successor is written with one replica.
+    let replicated = put_version(&a, None, 2).await;
     wait_until_healthy(&[a.clone(), b.clone()]).await;
 
     stop([a]).await;
@@ -235,7 +236,7 @@ async fn separated_members_end_with_the_same_pins_and_each_keeps_its_own() {
     for node in &nodes {
         assert_eq!(
             pinned(node).await,
-            [contested, of_b, version_of_a, version_of_b].into()
+            [contested, of_b, replicated, version_of_a, version_of_b].into()
         );
         for (owner, version) in [("a", version_of_a), ("b", version_of_b)] {
             assert_eq!(

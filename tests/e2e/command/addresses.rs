@@ -124,12 +124,7 @@ fn a_public_node_does_not_start_with_a_port_that_peers_ignore() {
 
 #[test]
 fn an_external_address_must_be_one_that_peers_can_dial() {
-    for address in [
-        "0.0.0.0:4000",
-        "192.0.2.7:0",
-        "192.0.2.7",
-        "example.org:4000",
-    ] {
+    for address in ["0.0.0.0:4000", "192.0.2.7:0", "192.0.2.7", "example.org:0"] {
         let refused = run(&["run", "--external-address", address]);
         assert_eq!(refused.status.code(), Some(2), "{refused:?}");
         assert!(

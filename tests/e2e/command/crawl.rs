@@ -158,6 +158,7 @@ async fn answer_with_dead_nodes(
     let lies = Response::Nodes {
         closer: (500..520).map(made_up).collect(),
         peer_record: None,
+        stores: true,
     };
     let mut started = Some(started);
     loop {

@@ -59,7 +59,7 @@ fn damage(data: &Path, content: &[u8]) {
 }
 
 #[test]
-fn keep_drops_old_versions_only_after_a_complete_put_with_all_replicas() {
+fn keep_drops_the_last_good_version_only_after_a_complete_put_with_all_replicas() {
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     let [home, _server, mut office] = members(root, ["home", "server", "office"]);
@@ -101,7 +101,7 @@ fn keep_drops_old_versions_only_after_a_complete_put_with_all_replicas() {
 
     office.kill();
     let short = put(b"5", &["--exclude", "d*"]);
-    assert!(short.status.success() && short.stderr.contains("--keep has dropped no version"));
+    assert!(short.status.success() && short.stderr.contains("--keep also keeps"));
     assert_eq!(versions(&home.pins().into()), [5, 4]);
     let listed = home.run(&["file", "pin", "ls"]).text();
     assert!(

@@ -167,7 +167,11 @@ fn an_unresponsive_bootstrap_node_is_reported() {
     let at = silent.local_addr().unwrap().to_string();
     refused(
         &["lookup", KEY, "--bootstrap", &at],
-        &[&at, "no answer", "check that it is running"],
+        &[
+            &at,
+            "no answer",
+            "check that the bootstrap nodes are running",
+        ],
     );
 }
 

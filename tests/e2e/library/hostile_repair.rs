@@ -65,10 +65,12 @@ impl Attacker {
                     observed: inbound.from.address,
                     version: None,
                     network_kind: kad_core::NetworkKind::Open,
+                    stores: true,
                 },
                 Request::FindNode { .. } => Response::Nodes {
                     closer: Vec::new(),
                     peer_record: None,
+                    stores: true,
                 },
                 Request::Compare { parts } => {
                     let mut differences = vec![Difference::Same; parts.len()];

@@ -141,10 +141,12 @@ async fn hostile_ids(
                         observed: inbound.from.address,
                         version: None,
                         network_kind: kad_core::NetworkKind::Open,
+                        stores: true,
                     },
                     Request::FindNode { .. } => Response::Nodes {
                         closer,
                         peer_record: None,
+                        stores: true,
                     },
                     Request::FindValue(query) => Response::Values {
                         found: Vec::from_iter(reads.answer(query).await),

@@ -436,7 +436,7 @@ async fn a_node_without_a_data_directory_finds_its_peers_pins_and_kind_of_networ
 
     // Without the recorded kind, a public address would make the network open.
     let node = on(&database)
-        .external_address("8.8.8.8:4000".parse().unwrap())
+        .external_address("8.8.8.8:4000".parse::<kad_node::Peer>().unwrap())
         .spawn_app()
         .await
         .unwrap();

@@ -8,7 +8,7 @@ from blake3 import blake3
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from . import wire
-from .records import Identity, Network
+from .records import Content, Identity, Immutable, Network
 from .transport import Connection
 
 NOT_A_MEMBER, REVOKED = 8, 9
@@ -62,6 +62,12 @@ class Member:
             authority.hex(), file["k"], file["max_ttl_seconds"], file["max_value"], file["replication_factor"]
         )
         return cls(Identity(key), Certificate.parse(certificate), authority, network)
+
+    def entry(self, collection: int, payload: bytes) -> Immutable:
+        """A signed entry of the shared set."""
+        signed = bytes([collection]) + bytes(self.certificate) + payload
+        digest = blake3(self.network.digest + signed, derive_key_context="nautilus-kad 2026-12 shared entry").digest()
+        return Immutable(signed + self.identity.private_key.sign(digest), Content.SHARED)
 
     async def introduce(self, connection: Connection, version: bytes = b"python") -> Certificate:
         """Exchanges certificates as the caller, and returns the peer's. Raises NoAnswer or InvalidSignature."""

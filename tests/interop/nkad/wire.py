@@ -19,6 +19,7 @@ VERSION = 1
 CLIENT_MODE = 0x01
 PARTIAL = 0x02
 COVERAGE = 0x0E
+STORES_NOTHING = 0x08
 NETWORK_KIND = 0x06
 PASSED_ON = 0x02
 MUST_UNDERSTAND = 0xF0
@@ -428,6 +429,7 @@ class Pong:
     observed: Address
     version: str | None = None
     network_kind: NetworkKind = NetworkKind.OPEN
+    stores: bool = True
 
     def write(self, to: Writer) -> None:
         to.number(self.unix)
@@ -475,6 +477,7 @@ class Nodes:
     KIND: ClassVar[int] = 0x82
     contacts: list[Contact]
     peer_record: bytes | None = None
+    stores: bool = True
 
     def write(self, to: Writer) -> None:
         write_contacts(to, self.contacts)
@@ -955,7 +958,7 @@ def encode(message: Request | Answer, client_mode: bool = False, external_addres
     to = Writer()
     flags = CLIENT_MODE * client_mode | PARTIAL * getattr(message, "is_partial", False)
     flags |= PASSED_ON * getattr(message, "is_passed_on", False) | getattr(message, "coverage", 0)
-    flags |= getattr(message, "network_kind", 0)
+    flags |= getattr(message, "network_kind", 0) | STORES_NOTHING * (not getattr(message, "stores", True))
     to.fixed(bytes([VERSION, message.KIND, flags]))
     message.write(to)
     extensions = getattr(message, "extensions", {})
@@ -995,6 +998,8 @@ def _decode(frame: bytes, kinds: dict[int, type]) -> tuple[Request | Answer, int
         message = message.with_extensions(extensions)
     if isinstance(message, Pong):
         message = replace(message, network_kind=NetworkKind(flags & NETWORK_KIND))
+    if isinstance(message, Pong | Nodes):
+        message = replace(message, stores=not flags & STORES_NOTHING)
     if isinstance(message, Values):
         message = replace(message, coverage=Coverage(flags & COVERAGE))
     if isinstance(message, Changes):

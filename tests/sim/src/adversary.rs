@@ -97,10 +97,12 @@ impl Adversary for Lying {
                 observed: from.address,
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                stores: true,
             },
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: lie(*target),
                 peer_record: None,
+                stores: true,
             },
             Request::FindValue(FindValue { key, .. }) => Response::Values {
                 coverage: Coverage::Full,

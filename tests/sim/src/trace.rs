@@ -106,6 +106,7 @@ impl Trace {
             Response::Nodes {
                 closer,
                 peer_record,
+                ..
             } => {
                 if let Some(peer_record) = peer_record {
                     self.fold(16 ^ peer_record.version());

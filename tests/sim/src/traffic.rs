@@ -246,6 +246,7 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
             Response::Nodes {
                 closer,
                 peer_record,
+                ..
             } => {
                 let peer_record = peer_record.as_ref().map_or(0, |peer_record| {
                     let bytes = peer_record.as_bytes().len() as u64;
@@ -386,13 +387,16 @@ mod tests {
                 observed: socket(observed),
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                stores: true,
             },
             Response::Nodes {
                 closer,
                 peer_record,
+                ..
             } => Response::Nodes {
                 closer: all(closer),
                 peer_record,
+                stores: true,
             },
             Response::Values {
                 found,
@@ -500,14 +504,17 @@ mod tests {
                 observed: SimAddress::new(5, Site::Private),
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                stores: true,
             },
             Response::Nodes {
                 closer: Vec::new(),
                 peer_record: None,
+                stores: true,
             },
             Response::Nodes {
                 closer: contacts(20),
                 peer_record: Some(peer_record()),
+                stores: true,
             },
             Response::Values {
                 coverage: Coverage::Full,

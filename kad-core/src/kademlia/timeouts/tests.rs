@@ -146,6 +146,7 @@ impl Harness {
                                 observed: 0,
                                 version: None,
                                 network_kind: crate::NetworkKind::Open,
+                                stores: true,
                             },
                         ),
                         Request::Store { .. } => (
@@ -172,6 +173,7 @@ impl Harness {
                             Response::Nodes {
                                 closer: Vec::new(),
                                 peer_record: None,
+                                stores: true,
                             },
                         ),
                     };

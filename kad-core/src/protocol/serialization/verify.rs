@@ -126,6 +126,7 @@ impl<A> Response<A, RawRecord> {
                 observed,
                 version,
                 network_kind,
+                stores,
             } => {
                 let version =
                     version.filter(|version| parse_software_version(version.as_bytes()).is_some());
@@ -134,11 +135,13 @@ impl<A> Response<A, RawRecord> {
                     observed,
                     version,
                     network_kind,
+                    stores,
                 }
             }
             Self::Nodes {
                 closer,
                 peer_record,
+                stores,
             } => {
                 let bytes = peer_record.as_ref().map_or(0, |raw| raw.as_bytes().len());
                 check("bytes in a peer record", bytes, MAX_PEER_RECORD_BYTES)?;
@@ -146,6 +149,7 @@ impl<A> Response<A, RawRecord> {
                 Response::Nodes {
                     closer,
                     peer_record,
+                    stores,
                 }
             }
             Self::Values {

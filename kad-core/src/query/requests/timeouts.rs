@@ -366,6 +366,7 @@ mod tests {
     ) -> Deadlines {
         let contact = Contact::new(NodeId::default(), 1u32);
         let known = known.map(|(rtt, deviation)| Entry {
+            stores: true,
             contact: &contact,
             last_seen: Instant::ZERO,
             rtt: Some(ms(rtt)),

@@ -9,8 +9,8 @@
 
 use alloc::vec::Vec;
 
-use super::{Entry, RoutingTable};
-use crate::{Address, Key};
+use super::{Buckets, Entry, RoutingTable, TableEntry};
+use crate::{Address, Key, NodeId};
 
 /// A reusable buffer for [`RoutingTable::closest`].
 #[derive(Debug, Default, Clone)]
@@ -23,50 +23,117 @@ pub struct ClosestScratch {
 impl<A: Address> RoutingTable<A> {
     /// The contacts closest to a key, closest first, at most `n`. Allocates nothing once `scratch`
     /// has grown.
-    pub fn closest<'t>(
+    pub fn closest<'t, 's>(
         &'t self,
         target: Key,
         n: usize,
-        scratch: &'t mut ClosestScratch,
+        scratch: &'s mut ClosestScratch,
+    ) -> impl Iterator<Item = Entry<'t, A>> + use<'t, 's, A> {
+        self.live
+            .sort_closest(self.local, target, n, |_| true, scratch);
+        scratch.entries(self.live.all())
+    }
+
+    /// Like [`closest`](Self::closest), among the contacts that store records.
+    pub(crate) fn closest_storing<'t, 's>(
+        &'t self,
+        target: Key,
+        n: usize,
+        scratch: &'s mut ClosestScratch,
+    ) -> impl Iterator<Item = Entry<'t, A>> + use<'t, 's, A> {
+        self.live
+            .sort_closest(self.local, target, n, TableEntry::stores, scratch);
+        scratch.entries(self.live.all())
+    }
+
+    /// Like [`closest`](Self::closest), among the [surplus contacts](Self::surplus).
+    pub(crate) fn closest_surplus<'t, 's>(
+        &'t self,
+        target: Key,
+        n: usize,
+        scratch: &'s mut ClosestScratch,
+    ) -> impl Iterator<Item = Entry<'t, A>> + use<'t, 's, A> {
+        match &self.surplus {
+            Some(surplus) => surplus.sort_closest(self.local, target, n, |_| true, scratch),
+            None => scratch.found.clear(),
+        }
+        scratch.entries(self.all_surplus())
+    }
+}
+
+impl ClosestScratch {
+    fn entries<'t, A: Address>(
+        &self,
+        all: &'t [TableEntry<A>],
     ) -> impl Iterator<Item = Entry<'t, A>> {
+        let positions = self.found.iter();
+        positions.map(|&(_, position)| all[usize::from(position)].entry())
+    }
+}
+
+impl<A: Address> Buckets<A> {
+    /// Leaves the positions of the `n` closest selected entries in `scratch`.
+    fn sort_closest(
+        &self,
+        local: NodeId,
+        target: Key,
+        n: usize,
+        is_selected: impl Fn(&TableEntry<A>) -> bool + Copy,
+        scratch: &mut ClosestScratch,
+    ) {
         let found = &mut scratch.found;
         found.clear();
         // A limb of a distance counts its bits from the top, the bitmap from the bottom.
-        let apart = self
-            .local
-            .distance(target)
-            .to_limbs()
-            .map(u64::reverse_bits);
-        let exists = self.live.bitmap();
+        let apart = local.distance(target).to_limbs().map(u64::reverse_bits);
+        let exists = self.bitmap();
         for word in 0..4 {
             let mut closer = exists[word] & apart[word];
             while closer != 0 && found.len() < n {
-                self.append_sorted(found, 64 * word as u32 + closer.trailing_zeros(), target, n);
+                self.append_sorted(
+                    found,
+                    64 * word as u32 + closer.trailing_zeros(),
+                    target,
+                    n,
+                    is_selected,
+                );
                 closer &= closer - 1;
             }
         }
         for word in (0..4).rev() {
             let mut farther = exists[word] & !apart[word];
             while farther != 0 && found.len() < n {
-                self.append_sorted(found, 64 * word as u32 + farther.ilog2(), target, n);
+                self.append_sorted(
+                    found,
+                    64 * word as u32 + farther.ilog2(),
+                    target,
+                    n,
+                    is_selected,
+                );
                 farther &= !(1 << farther.ilog2());
             }
         }
-        found
-            .iter()
-            .map(|&(_, position)| self.live.all()[usize::from(position)].entry())
     }
 
     /// Appends the contacts of one bucket, closest first, up to a total of `n`.
-    fn append_sorted(&self, found: &mut Vec<(u32, u16)>, index: u32, target: Key, n: usize) {
+    fn append_sorted(
+        &self,
+        found: &mut Vec<(u32, u16)>,
+        index: u32,
+        target: Key,
+        n: usize,
+        is_selected: impl Fn(&TableEntry<A>) -> bool,
+    ) {
         let sorted = found.len();
         let distance = |position: u16| {
-            self.live.all()[usize::from(position)]
+            self.all()[usize::from(position)]
                 .contact
                 .id
                 .distance(target)
         };
-        let positions = self.live.range(index).map(|position| position as u16);
+        let positions = self
+            .range(index)
+            .filter(|&position| is_selected(&self.all()[position]))
+            .map(|position| position as u16);
         found.extend(
             positions.map(|position| ((distance(position).to_limbs()[0] >> 32) as u32, position)),
         );

@@ -21,15 +21,16 @@ pub struct TableConfig {
     /// Size of the replacement cache of a bucket (paper, section 4.1).
     /// Default 4: a bucket rarely loses more between two refreshes.
     pub replacements: usize,
-    /// Consecutive failed requests that remove a contact, at most 127. Default 2, which allows for
+    /// Consecutive failed requests that remove a contact, at most 63. Default 2, which allows for
     /// a lost packet.
     pub failures: u8,
     /// Limits for the contacts of one subnet, in global scope.
     pub subnets: SubnetLimits,
 }
 
-/// Limits for contacts of one subnet. Small networks whose nodes share a provider need
-/// [`SubnetLimits::NONE`]; addresses outside of global scope are never limited.
+/// Limits for contacts of one subnet. Further contacts are
+/// [surplus contacts](super::RoutingTable::surplus). Addresses outside of global scope are never
+/// limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubnetLimits {
     /// Contacts of one IPv4 /24 or IPv6 /48 in a bucket. Default 2, as in Ethereum's discv4 and

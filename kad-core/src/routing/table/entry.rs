@@ -11,16 +11,19 @@ pub(super) struct TableEntry<A> {
     rtt: u32,
     /// Its mean deviation in microseconds.
     deviation: Micros24,
-    /// The number of consecutive failed requests, and [`PROTECTED`]. In one byte, because a second
-    /// would cost eight for each contact.
+    /// The number of consecutive failed requests, [`PROTECTED`] and [`STORES_NOTHING`]. In one
+    /// byte, because a second would cost eight for each contact.
     flags: u8,
 }
 
 /// The bit of a protected contact.
 const PROTECTED: u8 = 1 << 7;
 
+/// The bit of a contact that stores no records for others.
+const STORES_NOTHING: u8 = 1 << 6;
+
 /// The largest number of failures that fits.
-pub(super) const FAILURES_MASK: u8 = PROTECTED - 1;
+pub(super) const FAILURES_MASK: u8 = STORES_NOTHING - 1;
 
 /// Up to 16.7 s in microseconds, big-endian. In three bytes, because a fourth would cost eight for
 /// each contact.
@@ -52,6 +55,8 @@ pub struct Entry<'t, A> {
     pub deviation: Duration,
     /// Consecutive requests that failed.
     pub failures: u8,
+    /// Whether it stores records for others, by its latest response that says so.
+    pub stores: bool,
 }
 
 impl<A: Address> TableEntry<A> {
@@ -79,7 +84,7 @@ impl<A: Address> TableEntry<A> {
             self.deviation = Micros24::default();
         }
         self.last_seen = now;
-        self.flags &= PROTECTED;
+        self.flags &= !FAILURES_MASK;
         self.measure(rtt);
     }
 
@@ -101,7 +106,15 @@ impl<A: Address> TableEntry<A> {
     }
 
     pub(super) const fn set_protected(&mut self, protected: bool) {
-        self.flags = self.failures() | if protected { PROTECTED } else { 0 };
+        self.flags = self.flags & !PROTECTED | if protected { PROTECTED } else { 0 };
+    }
+
+    pub(super) const fn stores(&self) -> bool {
+        self.flags & STORES_NOTHING == 0
+    }
+
+    pub(super) const fn set_stores(&mut self, stores: bool) {
+        self.flags = self.flags & !STORES_NOTHING | if stores { 0 } else { STORES_NOTHING };
     }
 
     /// Its smoothed round trip in microseconds, if one was measured.
@@ -133,6 +146,7 @@ impl<A: Address> TableEntry<A> {
                 .map(|micros| Duration::from_micros(micros.into())),
             deviation: Duration::from_micros(self.deviation.get().into()),
             failures: self.failures(),
+            stores: self.stores(),
         }
     }
 }

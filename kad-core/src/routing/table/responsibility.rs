@@ -13,7 +13,7 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use super::RoutingTable;
+use super::{RoutingTable, TableEntry};
 use crate::replication::summary::{MAX_PREFIX_BITS, Prefix};
 use crate::{Address, NetworkKind};
 
@@ -23,8 +23,8 @@ use crate::{Address, NetworkKind};
 pub(crate) const MAX_RESPONSIBILITIES: usize = 48;
 
 impl<A: Address> RoutingTable<A> {
-    /// The disjoint parts of the key space for all of whose keys fewer than k contacts come before
-    /// this node, the largest first.
+    /// The disjoint parts of the key space for all of whose keys fewer than k storing contacts come
+    /// before this node, the largest first.
     pub(crate) fn responsibilities(&self, k: usize, kind: NetworkKind) -> Vec<Prefix> {
         let own = self.local.to_key().to_limbs()[0];
         let (large_subnets, turns) = self.large_subnets(k, kind);
@@ -49,7 +49,8 @@ impl<A: Address> RoutingTable<A> {
         let mut undecided = VecDeque::from([(Prefix::ALL, 0)]);
         while let Some((prefix, closer)) = undecided.pop_front() {
             let bit = prefix.len();
-            let perhaps_closer = self.live.len() - self.live.range(bit.into()).start;
+            let perhaps_closer =
+                count_storing(&self.live.all()[self.live.range(bit.into()).start..]);
             let is_full = found.len() + undecided.len() + 1 >= MAX_RESPONSIBILITIES;
             match prefix
                 .halves()
@@ -65,7 +66,7 @@ impl<A: Address> RoutingTable<A> {
                     };
                     let halves = [
                         (ours, closer),
-                        (theirs, closer + self.live.bucket(bit.into()).len()),
+                        (theirs, closer + count_storing(self.live.bucket(bit.into()))),
                     ];
                     undecided.extend(
                         halves
@@ -83,7 +84,7 @@ impl<A: Address> RoutingTable<A> {
     fn large_subnets(&self, k: usize, kind: NetworkKind) -> (Vec<Vec<u32>>, usize) {
         let mut subnets = BTreeMap::<u64, Vec<u32>>::new();
         let mut ungrouped = 0;
-        for entry in self.contacts() {
+        for entry in self.contacts().filter(|entry| entry.stores) {
             let bucket = self.distance(entry.contact.id).leading_zeros();
             match entry
                 .contact
@@ -106,4 +107,8 @@ impl<A: Address> RoutingTable<A> {
         let large = subnets.into_values().filter(|subnet| subnet.len() > turns);
         (large.collect(), turns)
     }
+}
+
+fn count_storing<A: Address>(entries: &[TableEntry<A>]) -> usize {
+    entries.iter().filter(|entry| entry.stores()).count()
 }

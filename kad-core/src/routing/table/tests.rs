@@ -87,7 +87,6 @@ fn in_subnet(n: u64, wide: u32, narrow: u32) -> Contact<TestAddress> {
 #[test]
 fn a_bucket_accepts_two_contacts_per_narrow_subnet_and_five_per_wide_subnet() {
     let mut table = table_of(20);
-    let refused = InsertResult::Refused(RejectReason::Diversity);
     for (n, wide, narrow, takes) in [
         (0, 1, 1, true),
         (1, 1, 1, true),
@@ -99,11 +98,11 @@ fn a_bucket_accepts_two_contacts_per_narrow_subnet_and_five_per_wide_subnet() {
         (7, 2, 1, true),
     ] {
         let contact = in_subnet(n, wide, narrow);
-        assert_eq!(table.would_accept(&contact), takes, "contact {n}");
+        assert!(table.would_accept(&contact), "contact {n}");
         let expected = if takes {
             InsertResult::Added
         } else {
-            refused.clone()
+            InsertResult::Surplus
         };
         assert_eq!(
             table.on_response(at(n), &contact, None),
@@ -111,6 +110,44 @@ fn a_bucket_accepts_two_contacts_per_narrow_subnet_and_five_per_wide_subnet() {
             "contact {n}"
         );
     }
+}
+
+#[test]
+fn subnets_share_the_free_slots_and_give_them_up_to_any_other_contact() {
+    let mut table = table_of(10);
+    for n in 0..40 {
+        let _ = table.on_response(at(n), &in_subnet(n, 1 + n as u32 / 20, 1), None);
+    }
+    let mut subnets = Vec::from_iter(table.surplus().map(|entry| entry.contact.address.0 >> 24));
+    subnets.sort_unstable();
+    assert_eq!(subnets, [1, 1, 1, 2, 2, 2]);
+    assert!(!table.would_accept(&in_subnet(99, 2, 1)));
+
+    for n in 40..46 {
+        let contact = in_subnet(n, n as u32, 1);
+        assert_eq!(
+            table.on_response(at(n), &contact, None),
+            InsertResult::Added
+        );
+        assert_eq!(table.len() + table.surplus().len(), 10);
+    }
+    assert_eq!(table.surplus().len(), 0);
+}
+
+#[test]
+fn a_surplus_contact_leaves_at_its_first_failure_and_moves_up_when_its_subnet_has_a_place() {
+    let mut table = table_of(10);
+    let contacts = [0, 1, 2, 3].map(|n| in_subnet(n, 1, 1));
+    for contact in &contacts {
+        let _ = table.on_response(at(1), contact, None);
+    }
+    let _ = table.on_failure(Instant::ZERO, &contacts[3]);
+    let _ = table.remove(Instant::ZERO, contacts[0].id);
+    assert_eq!(
+        table.on_response(at(2), &contacts[2], None),
+        InsertResult::Added
+    );
+    assert_eq!(table.surplus().len(), 0);
 }
 
 #[test]
@@ -178,7 +215,7 @@ fn any_configured_number_of_failures_is_counted() {
     let mut table = full(2);
     table.config.failures = u8::MAX;
     let failed = (1..200).find(|_| table.on_failure(Instant::ZERO, &far(0)) != RemoveResult::Kept);
-    assert_eq!(failed, Some(127));
+    assert_eq!(failed, Some(63));
 }
 
 #[test]

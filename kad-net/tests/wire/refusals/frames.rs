@@ -188,6 +188,7 @@ fn an_answer_to_another_request_is_refused() {
             &Response::Nodes {
                 closer: Vec::new(),
                 peer_record: None,
+                stores: true,
             },
         )
         .unwrap();

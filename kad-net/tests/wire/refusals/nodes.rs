@@ -25,6 +25,7 @@ fn an_invalid_or_mismatched_peer_record_is_refused() {
             &Response::Nodes {
                 closer,
                 peer_record,
+                stores: true,
             },
         )
     };
@@ -51,6 +52,7 @@ fn an_invalid_or_mismatched_peer_record_is_refused() {
         Ok(Response::Nodes {
             closer,
             peer_record,
+            stores: true,
         })
     };
     assert_eq!(
@@ -131,6 +133,7 @@ fn an_expired_peer_record_is_left_out_of_an_answer() {
     let closer = Vec::new();
     let peer_record = Some(peer_record);
     let response = Response::<Sockets>::Nodes {
+        stores: true,
         closer,
         peer_record,
     };
@@ -140,6 +143,7 @@ fn an_expired_peer_record_is_left_out_of_an_answer() {
     let without = Ok(Response::Nodes {
         closer,
         peer_record,
+        stores: true,
     });
     assert_eq!(answer(&frame, &asked), without);
     // A reader whose clock is ahead or behind still gets the contacts.

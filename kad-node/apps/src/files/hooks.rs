@@ -184,6 +184,17 @@ impl PinList for State {
         Ok(true)
     }
 
+    fn withdraw(
+        &self,
+        meta: &mut Meta<'_>,
+        id: Key,
+        entry: &SignedEntry<'_>,
+    ) -> Result<(), StoreError> {
+        let file = additions::withdraw(meta, id, entry)?;
+        self.unreported.lock().extend(file);
+        Ok(())
+    }
+
     fn removes_a_pin(&self, meta: &Meta<'_>, entry: &SignedEntry<'_>) -> Result<bool, StoreError> {
         additions::removes_any(meta, entry)
     }

@@ -26,6 +26,10 @@ use super::{Files, Plan, Progress, PutFileError, PutFileOptions, Secret, StoredF
 /// The bytes that a record adds to its immutable value: version, kind and content type.
 const RECORD_OVERHEAD: u64 = 3;
 
+/// A value that exists among members while the TTL of any unpinned file runs. A holder cannot
+/// distinguish the chunks of such a file from equal chunks of a removed pin.
+static TTL_MARK: Bytes = Bytes::from_static(b"nautilus-kad 2027-01 unpinned files");
+
 impl<'a> Files<'a> {
     /// Stores all bytes of `reader` as one file. The length need not be known, so pipes work too.
     ///
@@ -62,7 +66,37 @@ impl<'a> Files<'a> {
             let pins = self.node.pins().local(true);
             return Ok(pins.put("", reader, options, progress).await?);
         }
-        self.put_unpinned(&mut reader, options, &mut progress).await
+        // The first mark covers the upload, and the second mark covers the TTL of the file.
+        let put = options.put;
+        let is_member = self.node.is_member();
+        if is_member {
+            // If this write fails, the upload fails too, with an error that says more.
+            let _ = Box::pin(self.mark_ttl(put)).await;
+        }
+        let stored = self
+            .put_unpinned(&mut reader, options, &mut progress)
+            .await?;
+        if is_member {
+            let key = stored.key;
+            Box::pin(self.mark_ttl(put))
+                .await
+                .map_err(|source| PutFileError::Extension { key, source })?;
+        }
+        Ok(stored)
+    }
+
+    /// Stores [`TTL_MARK`] with the TTL of a put. Its holders keep the latest expiry.
+    async fn mark_ttl(self, options: PutOptions) -> Result<(), NodeError> {
+        let options = options.replication_factor(ReplicaClass::Chunk);
+        ChunkStore::put(self.node, Content::PLAIN, &TTL_MARK, options)
+            .await
+            .map(drop)
+    }
+
+    /// Whether a member may have stored a file without a pin whose TTL has not ended.
+    pub(crate) async fn may_have_running_ttl(self) -> bool {
+        let key = immutable_key(Content::PLAIN, &TTL_MARK);
+        !matches!(ChunkStore::get(self.node, key).await, Ok(None))
     }
 
     /// Stores a file that expires.

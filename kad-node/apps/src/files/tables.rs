@@ -59,6 +59,9 @@ pub(crate) const UNRETAINED: Table<1> = Table::new("unretained/");
 /// record.
 pub(crate) const NAMES: Table<1, NameRow> = Table::new("name/");
 
+/// The tag of a name of this node, and the file of its latest put that has made all replicas.
+pub(crate) const REPLICATED: Table<2> = Table::new("safe/");
+
 /// Rows that one read or one commit handles.
 pub(crate) const PAGE_SIZE: usize = 1024;
 
@@ -213,6 +216,21 @@ fn insert(meta: &mut Meta<'_>, key: Key, pin: &PinRow) {
 fn remove(meta: &mut Meta<'_>, key: Key, pin: &PinRow) {
     PINS_BY_KEY.remove(meta, [key, pin.tag()]);
     PINS.remove(meta, [pin.tag(), key]);
+}
+
+/// Replaces or removes the row of a name in [`REPLICATED`].
+pub(crate) fn set_replicated(
+    meta: &mut Meta<'_>,
+    tag: Key,
+    file: Option<Key>,
+) -> Result<(), StoreError> {
+    for (row, ()) in REPLICATED.list_all(meta, &[tag])? {
+        REPLICATED.remove(meta, row);
+    }
+    if let Some(file) = file {
+        REPLICATED.insert(meta, [tag, file], &());
+    }
+    Ok(())
 }
 
 /// Gives a file a lease in place of its old one. `bytes` is its size if the lease has all records.

@@ -349,7 +349,7 @@ impl Members<'_> {
     /// then public addresses, then private addresses.
     async fn addresses(&self, own: &JoinFile, entries: &Entries) -> Result<Vec<Peer>, NodeError> {
         let node = self.node;
-        let mut sockets = Vec::from_iter(node.internals().given_external_address());
+        let mut sockets = Vec::<SocketAddr>::new();
         for peer in node
             .peers()
             .list()
@@ -368,6 +368,7 @@ impl Members<'_> {
         let found = sockets.into_iter().map(Peer::from);
         Ok(given
             .cloned()
+            .chain(node.internals().given_external_address())
             .chain(found)
             .chain(own.bootstrap.iter().cloned())
             .collect())

@@ -18,8 +18,8 @@ use super::join_file::JoinFile;
 use super::membership::Membership;
 use super::pin_list::PinList;
 use super::shared_set::entry::revocation_in;
-use super::shared_set::gossip;
 use super::shared_set::rows::SharedRows;
+use super::shared_set::{gossip, purge};
 use super::{adoption, upkeep};
 use crate::AppNode;
 
@@ -177,6 +177,7 @@ impl Application for State {
             };
             tokio::select! {
                 () = gossip::run(&node) => {}
+                never = purge::run(&node) => match never {},
                 never = upkeep::run(&node, &member.membership, &member.file) => match never {},
             }
         })

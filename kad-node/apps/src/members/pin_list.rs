@@ -17,6 +17,14 @@ pub(crate) trait PinList: Send + Sync {
         entry: &SignedEntry<'_>,
     ) -> Result<bool, StoreError>;
 
+    /// Takes back the addition or removal `id` of a purged key. Idempotent.
+    fn withdraw(
+        &self,
+        meta: &mut Meta<'_>,
+        id: Key,
+        entry: &SignedEntry<'_>,
+    ) -> Result<(), StoreError>;
+
     /// Whether a removal names an existing pin of its owner.
     fn removes_a_pin(&self, meta: &Meta<'_>, entry: &SignedEntry<'_>) -> Result<bool, StoreError>;
 

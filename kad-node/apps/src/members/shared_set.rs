@@ -3,10 +3,12 @@
 //! It is a grow-only set (Shapiro et al. 2011, section 3.3.1) of immutable entries that never
 //! expire, and each member has all of them. Each entry is signed (`entry.rs`), and each key has a
 //! limited number of entries (`quota.rs`). A write goes to the storing members like any value.
-//! Anti-entropy takes it to the remaining members (`gossip.rs`).
+//! Anti-entropy takes it to the remaining members (`gossip.rs`). Only the entries of a stolen key
+//! are ever deleted (`purge.rs`).
 
 pub(crate) mod entry;
 pub(super) mod gossip;
+pub(crate) mod purge;
 pub(crate) mod quota;
 pub(super) mod rows;
 

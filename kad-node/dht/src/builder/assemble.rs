@@ -93,9 +93,8 @@ impl Builder {
         let id = keypair.node_id();
         let network = self.network_id();
         let rules = self.rules();
-        let codec = Codec::new(rules.clone(), Scope::Any)
-            .with_external_address(self.external_address)
-            .with_software_version(env!("CARGO_PKG_VERSION"));
+        let codec =
+            Codec::new(rules.clone(), Scope::Any).with_software_version(env!("CARGO_PKG_VERSION"));
         let addresses = Arc::new(AddressFilter::new(self.scope));
         let initial_mode = initial_mode(self.mode, reachability.as_ref());
         let config = Arc::new(self.core_config(initial_mode)?);
@@ -130,7 +129,7 @@ impl Builder {
         let recent_contacts = RecentContacts::new(contacts);
         let link_connections = quic.as_ref().and_then(|quic| quic.link_connections());
         let links_peers = link_connections.is_some();
-        if self.closed_network.is_some() {
+        if self.closed_network.is_some() || config.network_kind == kad_core::NetworkKind::Cluster {
             // Storing nodes are saved at each change, and contacts only every few minutes.
             for node in &storing_nodes {
                 recent_contacts.push(Contact::clone(&node.contact));
@@ -198,6 +197,7 @@ impl Builder {
             rpc: Arc::new(Rpc {
                 transport: transport.clone(),
                 codec: codec.clone(),
+                external_address: self.external_address.clone(),
                 addresses: addresses.clone(),
                 claims: Claims::default(),
                 gate: gate.clone(),
@@ -235,6 +235,7 @@ impl Builder {
             table_state: &table_state,
             join: &join,
             mode: &mode,
+            recent_contacts: &recent_contacts,
         };
         let key_conflict = connectivity.detect_duplicate_key();
         if let Some(connections) = link_connections {
@@ -242,7 +243,8 @@ impl Builder {
             tasks.spawn("connected members", adding);
         }
         let local_network = connectivity.watch_local_network();
-        connectivity.join(&local_network, &saved, recent_contacts, join_sender);
+        connectivity.join(&local_network, &saved, events.subscribe(), join_sender);
+        connectivity.follow_external_name();
         connectivity.follow_reachability(mode_sender);
         let publisher = if links_peers {
             None
@@ -256,6 +258,7 @@ impl Builder {
             .clone()
             .map(|quic| PeerConnector::new(quic, mdns_addresses));
 
+        let is_temporary = self.is_temporary || !saved.is_persistent();
         let (state_sender, state) = watch::channel(RunState::Running);
         let supervisor = Supervisor {
             environment: environment.clone(),
@@ -266,7 +269,8 @@ impl Builder {
             storage: storage.clone(),
             codec: codec.clone(),
             network,
-            is_temporary: self.is_temporary || !saved.is_persistent(),
+            is_temporary,
+            external_address: self.external_address.clone(),
             saved: saved.clone(),
         };
         let running = supervisor.start(driver, supervisor_events, local_network);
@@ -297,6 +301,7 @@ impl Builder {
             observed: Default::default(),
             network_kind,
             is_standalone: self.standalone_key.is_some(),
+            is_temporary,
             is_linked: links_peers,
             applications,
             store_hooks: hooks,

@@ -3,21 +3,25 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kad_core::{Config, Keypair, Rules};
-use kad_net::quic::QuicTransport;
+use kad_core::{Config, Event, Keypair, NetworkKind, Rules};
+use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 
 use super::Builder;
 use super::local_network::LocalNetwork;
 use crate::connectivity::duplicate::{self, Conflict};
-use crate::connectivity::firewall;
-use crate::connectivity::join::{Joiner, ReachabilityCheck};
+use crate::connectivity::join::{
+    BootstrapNodes, ClusterCheck, Joiner, ReachabilityCheck, greet_at_reassigned_addresses,
+};
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search};
+#[cfg(feature = "mdns")]
+use crate::connectivity::mdns::Dialer;
 use crate::connectivity::mode::{Reachability, update_mode};
 use crate::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher, PublisherHandle};
+use crate::connectivity::{dynamic_dns, firewall};
 use crate::engine::handle::DriverHandle;
 use crate::engine::join_state::{JoinState, RecentContacts, TableState};
 use crate::storage::saved_state::SavedState;
@@ -40,6 +44,7 @@ pub(super) struct Connectivity<'a> {
     pub(super) table_state: &'a watch::Receiver<TableState>,
     pub(super) join: &'a watch::Receiver<JoinState>,
     pub(super) mode: &'a watch::Receiver<Mode>,
+    pub(super) recent_contacts: &'a RecentContacts,
 }
 
 impl Connectivity<'_> {
@@ -57,15 +62,26 @@ impl Connectivity<'_> {
         let Some(quic) = self.quic else {
             return LocalNetwork::default();
         };
-        LocalNetwork::start(
+        let network = LocalNetwork::start(self.builder, quic, self.tasks);
+        #[cfg(feature = "mdns")]
+        let network = network.with_mdns(
             self.builder,
             quic,
-            self.transport,
-            self.engine.downgrade(),
-            self.table_state,
+            self.mdns_dialer(),
             self.mode,
             self.tasks,
-        )
+        );
+        network
+    }
+
+    #[cfg(feature = "mdns")]
+    fn mdns_dialer(&self) -> Dialer {
+        Dialer {
+            transport: self.transport.clone(),
+            engine: self.engine.downgrade(),
+            only_known: (!self.builder.discovers_by_mdns()).then(|| self.recent_contacts.clone()),
+            table_state: self.table_state.clone(),
+        }
     }
 
     /// Joins the network, and reports the progress to `state`.
@@ -77,30 +93,50 @@ impl Connectivity<'_> {
         &self,
         local_network: &LocalNetwork,
         saved: &SavedState,
-        recent_contacts: RecentContacts,
+        events: broadcast::Receiver<Event<NodeAddress>>,
         state: watch::Sender<JoinState>,
     ) {
         #[cfg(feature = "mainline")]
         let bootstrap_failed = self.search_mainline(local_network, saved, &state);
         #[cfg(not(feature = "mainline"))]
         let bootstrap_failed = None;
+
+        let bootstrap = Arc::new(self.bootstrap_nodes());
+        let greeting =
+            greet_at_reassigned_addresses(events, bootstrap.clone(), self.recent_contacts.clone());
+        self.tasks.spawn("reassigned addresses", greeting);
+
         let joiner = Joiner {
             adopts_network_kind: self.config.adopts_network_kind,
-            environment: self.builder.environment.clone(),
             transport: self.transport.clone(),
             engine: self.engine.downgrade(),
             table_state: self.table_state.clone(),
-            peers: self.builder.peers.clone(),
-            uses_mdns: local_network.mdns_addresses().is_some(),
+            bootstrap,
+            uses_mdns: local_network.mdns_addresses().is_some() && self.builder.discovers_by_mdns(),
             reachability: self.reachability.cloned(),
-            recent_contacts,
+            recent_contacts: self.recent_contacts.clone(),
             needs_peers: self.engine.needs_peers.clone(),
             state,
-            bootstrap_ids: self.builder.closed_network.is_none().then(Mutex::default),
             bootstrap_failed,
         };
         let joining = joiner.run(self.reachability_check(), local_network.changes());
         self.tasks.spawn("joining", joining);
+    }
+
+    fn bootstrap_nodes(&self) -> BootstrapNodes {
+        let admits_any_node = self.builder.closed_network.is_none();
+        let is_machine = self.config.network_kind == NetworkKind::Cluster
+            && self.config.stores
+            && self.builder.mode != ModePolicy::Client;
+        BootstrapNodes {
+            peers: self.builder.peers.clone(),
+            transport: self.transport.clone(),
+            engine: self.engine.downgrade(),
+            environment: self.builder.environment.clone(),
+            ids: admits_any_node.then(Mutex::default),
+            cluster_check: (admits_any_node && is_machine)
+                .then(|| ClusterCheck::new(Codec::new(self.rules(), Scope::Any))),
+        }
     }
 
     /// Only a client that may become a server has to check its reachability before it joins. A
@@ -191,6 +227,19 @@ impl Connectivity<'_> {
                 self.join.clone(),
             );
             self.tasks.spawn("firewall", testing);
+        }
+    }
+
+    pub(super) fn follow_external_name(&self) {
+        if let (Some(address), Some(quic)) = (&self.builder.external_address, self.quic)
+            && address.is_name()
+        {
+            let following = dynamic_dns::follow(
+                address.clone(),
+                Arc::downgrade(quic),
+                self.engine.downgrade(),
+            );
+            self.tasks.spawn("external address", following);
         }
     }
 

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use kad_net::quic::QuicTransport;
+#[cfg(any(feature = "mdns", feature = "port-mapping"))]
 use kad_net::{Transport, WireAddress as _};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -13,27 +14,27 @@ use super::Builder;
 use crate::connectivity::interfaces::Interfaces;
 #[cfg(feature = "mdns")]
 use crate::connectivity::mdns::{Announcement, Dialer, Discovery, MDNS_PORT};
+#[cfg(feature = "mdns")]
 use crate::connectivity::mode::Mode;
 #[cfg(feature = "port-mapping")]
 use crate::connectivity::port_mapping::PortMapping;
-use crate::engine::handle::WeakDriverHandle;
-use crate::engine::join_state::TableState;
 use crate::peer::MdnsAddresses;
 use crate::tasks::Tasks;
-use crate::transport::NodeTransport;
 
-/// Whether a node announces itself over mDNS, and joins through nodes that do.
+/// How a node uses mDNS. Except with [`Always`](Self::Always), it dials only the ids that it has met
+/// before, and the members of its closed network. So two deployments in one local network stay apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Mdns {
     /// Neither announce nor listen.
     Off,
-    /// Only listen, for short-lived nodes.
+    /// Like [`Auto`](Self::Auto) without announcements, for short-lived nodes.
     ListenOnly,
-    /// Both, unless the node or all of its bootstrap nodes listen on loopback.
+    /// Announce this node, and find known nodes at new addresses. Off if the node or all of its
+    /// bootstrap nodes listen on loopback.
     #[default]
     Auto,
-    /// Both, also on loopback.
+    /// Announce this node, and join each node with the same network name, also on loopback.
     Always,
 }
 
@@ -48,6 +49,14 @@ impl Mdns {
             Self::ListenOnly | Self::Auto => !is_on_one_machine,
             Self::Always => true,
         }
+    }
+}
+
+impl Builder {
+    /// Whether the node dials unknown ids that mDNS announces. A closed network refuses strangers in
+    /// the handshake.
+    pub(super) fn discovers_by_mdns(&self) -> bool {
+        self.mdns == Mdns::Always || self.closed_network.is_some()
     }
 }
 
@@ -76,57 +85,20 @@ pub(super) struct LocalNetwork {
 }
 
 impl LocalNetwork {
-    /// Starts the configured tasks. `quic` and `transport` are the same transport.
-    #[cfg_attr(
-        not(feature = "mdns"),
-        expect(unused_variables, reason = "most are for mDNS")
-    )]
-    pub(super) fn start(
-        builder: &Builder,
-        quic: &Arc<QuicTransport>,
-        transport: &Arc<NodeTransport>,
-        engine: WeakDriverHandle,
-        table_state: &watch::Receiver<TableState>,
-        mode: &watch::Receiver<Mode>,
-        tasks: &Tasks,
-    ) -> Self {
+    /// Starts the configured tasks, except mDNS.
+    pub(super) fn start(builder: &Builder, quic: &Arc<QuicTransport>, tasks: &Tasks) -> Self {
         let listen = &builder.listen;
-        let local = quic.local();
-        let bound = local.address.sockets();
         // A socket of the application uses no interface.
         let uses_interfaces = builder.socket.is_none() && !is_loopback(listen);
         let interfaces = uses_interfaces.then(|| Interfaces::watch(listen, tasks));
-        #[cfg(feature = "mdns")]
-        let discovery = (builder.mdns != Mdns::Off).then(|| {
-            let announcement = Announcement {
-                id: local.id,
-                network: builder.network_id(),
-                listen: listen.clone(),
-                bound: bound.to_vec(),
-                announces: builder.mdns != Mdns::ListenOnly,
-            };
-            let dialer = Dialer {
-                transport: transport.clone(),
-                engine,
-                table_state: table_state.clone(),
-            };
-            Discovery::start(
-                MDNS_PORT,
-                announcement,
-                mode.clone(),
-                table_state.clone(),
-                dialer,
-                tasks,
-            )
-        });
         #[cfg(feature = "port-mapping")]
-        let mapping = match (&interfaces, builder.external_address) {
+        let mapping = match (&interfaces, &builder.external_address) {
             (Some(interfaces), None) if builder.port_mapping && builder.nat => {
                 let report = quic.reachability().network_report();
                 let changes = interfaces.changes.clone();
                 Some(PortMapping::start(
                     listen.clone(),
-                    bound.to_vec(),
+                    quic.local().address.sockets().to_vec(),
                     report,
                     changes,
                     tasks,
@@ -160,8 +132,39 @@ impl LocalNetwork {
             #[cfg(feature = "port-mapping")]
             mapping,
             #[cfg(feature = "mdns")]
-            discovery,
+            discovery: None,
         }
+    }
+
+    /// Starts mDNS, unless it is off.
+    #[cfg(feature = "mdns")]
+    pub(super) fn with_mdns(
+        mut self,
+        builder: &Builder,
+        quic: &QuicTransport,
+        dialer: Dialer,
+        mode: &watch::Receiver<Mode>,
+        tasks: &Tasks,
+    ) -> Self {
+        self.discovery = (builder.mdns != Mdns::Off).then(|| {
+            let announcement = Announcement {
+                id: quic.local().id,
+                network: builder.network_id(),
+                listen: builder.listen.clone(),
+                bound: quic.local().address.sockets().to_vec(),
+                announces: builder.mdns != Mdns::ListenOnly,
+            };
+            let table_state = dialer.table_state.clone();
+            Discovery::start(
+                MDNS_PORT,
+                announcement,
+                mode.clone(),
+                table_state,
+                dialer,
+                tasks,
+            )
+        });
+        self
     }
 
     /// Signals each change of network; closed if the interfaces are not watched.

@@ -55,7 +55,10 @@ impl Builder {
         };
         let is_private = self.socket.is_none()
             && !bootstrap.is_public
-            && !contacts.iter().chain(&self.external_address).any(is_public)
+            && !contacts
+                .iter()
+                .chain(&self.external_socket())
+                .any(is_public)
             && !listen.iter().any(is_exposed);
         if is_private && self.has_named_network() {
             NetworkKind::Private
@@ -74,7 +77,8 @@ impl Builder {
         // An unspecified address may be public even if no interface is, as in a cloud.
         let is_private =
             |address: &SocketAddr| !address.ip().is_unspecified() && !is_public(address);
-        let mut addresses = self.listen.iter().chain(&self.external_address);
+        let external = self.external_socket();
+        let mut addresses = self.listen.iter().chain(&external);
         let stays_private =
             !self.listen.is_empty() && addresses.all(is_private) && !bootstrap.is_public;
         if is_trusted_server
@@ -84,8 +88,8 @@ impl Builder {
         {
             return Ok(());
         }
-        let ports = match (self.external_address, self.listen.as_slice()) {
-            (Some(external), _) => vec![external.port()],
+        let ports = match (&self.external_address, self.listen.as_slice()) {
+            (Some(external), _) => vec![external.given.port],
             (None, []) => vec![self.default_port],
             (None, listen) => listen.iter().map(SocketAddr::port).collect(),
         };

@@ -19,6 +19,7 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::local_network::LocalNetwork;
+use crate::connectivity::given_address::{GivenAddress, request_codec};
 use crate::connectivity::saved_contacts;
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::{WeakDriverHandle, contacts_of};
@@ -53,6 +54,7 @@ pub(super) struct Supervisor {
     pub(super) transport: Arc<NodeTransport>,
     pub(super) storage: Arc<Storage>,
     pub(super) codec: Codec,
+    pub(super) external_address: Option<GivenAddress>,
     pub(super) network: NetworkId,
     pub(super) saved: Arc<SavedState>,
     /// Whether the records end with the process, so that a node that stops is gone for good.
@@ -81,6 +83,7 @@ impl Supervisor {
         let nothing = ShutdownReport {
             contacts: 0,
             records: 0,
+            handover: None,
         };
         Box::new(move || Box::pin(async move { task.await.unwrap_or(nothing) }))
     }
@@ -194,6 +197,7 @@ impl Supervisor {
         ShutdownReport {
             contacts: contacts.len(),
             records: self.storage.stats().records,
+            handover: None,
         }
     }
 
@@ -246,10 +250,11 @@ impl Supervisor {
     /// routing tables. The transport authenticates the sender, so no node can do this for another
     /// one.
     async fn notify(&self, contacts: Vec<Contact<NodeAddress>>, request: &Request) {
-        let Ok(frame) = self
-            .codec
-            .encode_request(self.environment.now(), true, request)
-        else {
+        let Ok(frame) = request_codec(&self.codec, self.external_address.as_ref()).encode_request(
+            self.environment.now(),
+            true,
+            request,
+        ) else {
             return;
         };
         let pings = stream::iter(contacts).for_each_concurrent(None, |contact| {
@@ -266,7 +271,8 @@ impl Supervisor {
 
 /// The contacts that refer other nodes to this one; none for a client.
 fn to_notify(machine: &Kademlia<NodeAddress>) -> Vec<Contact<NodeAddress>> {
-    if machine.is_client() {
+    // A server becomes a client for its handover.
+    if machine.is_client() && !machine.is_leaving() {
         return Vec::new();
     }
     let own = machine.local_id().to_key();

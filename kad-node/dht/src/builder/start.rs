@@ -103,7 +103,11 @@ impl Builder {
             .flat_map(|contact| contact.address.sockets())
             .copied()
             .collect();
-        let bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
+        let mut bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
+        if let Some(address) = &self.external_address {
+            address.resolve().await;
+            bootstrap.is_incomplete |= address.socket().is_none();
+        }
         self.check_ports(&bootstrap)?;
         let mut recorded = self.with_saved(&saved, Recorded::open).await??;
         let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
@@ -166,7 +170,7 @@ impl Builder {
             };
             self.with_saved(&store.saved, record).await?;
         }
-        if let Some(address) = self.external_address {
+        if let Some(address) = self.external_socket() {
             transport.reachability().set_mapped(vec![address]);
         }
         let reachability = self

@@ -1,36 +1,37 @@
 //! Joining the network at the start, and again after the loss of all contacts or a change of
 //! network.
 
+mod bootstrap_nodes;
 pub(super) mod partition;
 mod reachability_check;
+mod reassigned;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::driver::MAX_SEEDS;
-use kad_core::{Command, Contact, Input, NodeId, QueryError, outcome};
+use kad_core::{Command, Contact, QueryError, outcome};
 use kad_net::Transport;
 use kad_net::quic::NodeAddress;
-use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::bootstrap_nodes::BootstrapNodes;
+use self::bootstrap_nodes::Round;
 use self::partition::{PARTITION_CHECK_INTERVAL, check_for_partition};
 use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
 pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};
+pub(crate) use self::reassigned::{ClusterCheck, greet_at_reassigned_addresses};
 use super::backoff::Backoff;
 use super::mode::Reachability;
-use crate::engine::driver::DriverCommand;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::join_state::{JoinState, RecentContacts, TableState, wait_until};
-use crate::environment::Environment;
 use crate::error::{JoinError, NodeError};
-use crate::peer::{Peer, PeerError, PeerErrorKind, identify};
+use crate::peer::MAX_DIALS;
 use crate::transport::NodeTransport;
 
 /// The delay after the first failed attempt; it doubles up to [`MAX_RETRY_DELAY`].
@@ -38,14 +39,6 @@ const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest delay between attempts, and so between the end of an outage and the return of the
 /// node.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-
-/// Once a bootstrap node has answered, the others have a grace period of this multiple of its
-/// response time.
-const GRACE_FACTOR: u32 = 4;
-/// The shortest grace period, as busy machines answer late.
-const MIN_GRACE_PERIOD: Duration = Duration::from_millis(50);
-/// The longest grace period: three round trips of a bad path.
-const MAX_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// How long a bootstrap node that has completed a handshake may take to answer a request. The
 /// handshake shows that it runs, so it or this machine is only busy.
@@ -64,18 +57,14 @@ const MAX_PINGED: usize = 3;
 /// The task that joins the network.
 pub(crate) struct Joiner {
     pub(crate) transport: Arc<NodeTransport>,
-    pub(crate) environment: Environment,
     pub(crate) engine: WeakDriverHandle,
     pub(crate) table_state: watch::Receiver<TableState>,
-    /// The bootstrap nodes.
-    pub(crate) peers: Vec<Peer>,
-    /// The ids of the bootstrap nodes that have answered, by their indexes. `None` in a closed
-    /// network, where the certificates say which nodes exist.
-    pub(crate) bootstrap_ids: Option<Mutex<BTreeMap<usize, NodeId>>>,
+    pub(crate) bootstrap: Arc<BootstrapNodes>,
     /// Ends the pause between attempts when an operation has failed for lack of peers.
     pub(crate) needs_peers: Arc<Notify>,
     /// [`Config::adopts_network_kind`](kad_core::Config::adopts_network_kind).
     pub(crate) adopts_network_kind: bool,
+    /// Whether mDNS may find nodes that this node has never met.
     pub(crate) uses_mdns: bool,
     pub(crate) reachability: Option<watch::Receiver<Reachability>>,
     pub(crate) recent_contacts: RecentContacts,
@@ -208,15 +197,9 @@ impl Joiner {
                     sleep(SETTLE_DELAY).await;
                     return true;
                 }
-                () = sleep(PARTITION_CHECK_INTERVAL), if !self.peers.is_empty() => {}
+                () = sleep(PARTITION_CHECK_INTERVAL), if !self.bootstrap.peers.is_empty() => {}
             }
-            check_for_partition(
-                &self.transport,
-                &self.engine,
-                &self.environment,
-                &self.peers,
-            )
-            .await;
+            check_for_partition(&self.bootstrap).await;
         }
     }
 
@@ -267,29 +250,30 @@ impl Joiner {
     async fn attempt(&self, check: &mut Option<ReachabilityCheck>) -> Result<(), JoinError> {
         let recent = self.recent_contacts.latest_first();
         let has_recent = !recent.is_empty();
-        if self.peers.is_empty() && !has_recent {
+        if self.bootstrap.peers.is_empty() && !has_recent {
             return Err(JoinError::NoBootstrapNodes);
         }
-        let mut errors = Vec::new();
         let parallel = if check.is_some() {
             INITIAL_BOOTSTRAP_DIALS
         } else {
-            self.peers.len()
+            MAX_DIALS
         };
-        let (mut contacts, tried) = self
-            .dial(&self.peers, parallel, has_recent, &mut errors)
-            .await;
-        if contacts.is_empty() && !has_recent {
+        let mut round = self.bootstrap.round();
+        round.dial(parallel, has_recent).await;
+        if round.contacts.is_empty() && !has_recent {
             return Err(JoinError::Unreachable {
-                bootstrap: errors,
+                bootstrap: round.errors,
                 lookup: None,
             });
         }
         if let Some(check) = check.take() {
-            check.run(&self.transport, &contacts, &recent).await;
-            let others = &self.peers[tried..];
-            contacts.extend(self.dial(others, others.len(), true, &mut errors).await.0);
+            check.run(&self.transport, &round.contacts, &recent).await;
+            round.dial(MAX_DIALS, true).await;
         }
+        let Round {
+            contacts, errors, ..
+        } = round;
+
         let first_pong = self.ping(&contacts);
         if self.adopts_network_kind {
             // Operations begin after the join, and their quorums depend on the kind.
@@ -354,83 +338,6 @@ impl Joiner {
             sleep(MIN_RETRY_DELAY).await;
         }
     }
-
-    /// Dials `parallel` bootstrap nodes concurrently, and another one after each failure and each
-    /// [`MAX_GRACE_PERIOD`] without an answer. After the first answer, or with `has_contacts`, the
-    /// others have a grace period. Returns the contacts, and the number of peers tried.
-    async fn dial(
-        &self,
-        peers: &[Peer],
-        parallel: usize,
-        has_contacts: bool,
-        errors: &mut Vec<PeerError>,
-    ) -> (Vec<Contact<NodeAddress>>, usize) {
-        let identify = |peer| self.identify(peer);
-        let mut untried = peers.iter();
-        let mut dials: FuturesUnordered<_> =
-            untried.by_ref().take(parallel).map(identify).collect();
-        let mut contacts = Vec::new();
-        let started = Instant::now();
-        let mut deadline = started + MAX_GRACE_PERIOD;
-        loop {
-            let needs_contact = !has_contacts && contacts.is_empty();
-            tokio::select! {
-                result = dials.next() => match result {
-                    None => break,
-                    Some(Err(error)) => {
-                        errors.push(error);
-                        dials.extend(untried.next().map(identify));
-                    }
-                    Some(Ok(contact)) => {
-                        contacts.push(contact);
-                        if needs_contact {
-                            let grace_period = started.elapsed() * GRACE_FACTOR;
-                            deadline = Instant::now() + grace_period.clamp(MIN_GRACE_PERIOD, MAX_GRACE_PERIOD);
-                        }
-                    }
-                },
-                () = sleep_until(deadline), if !needs_contact || untried.len() > 0 => {
-                    if !needs_contact {
-                        break;
-                    }
-                    dials.extend(untried.next().map(identify));
-                    deadline = Instant::now() + MAX_GRACE_PERIOD;
-                }
-            }
-        }
-        self.report_bootstrap_nodes().await;
-        (contacts, peers.len() - untried.len())
-    }
-
-    /// Dials a bootstrap node, and remembers its id.
-    async fn identify(&self, peer: &Peer) -> Result<Contact<NodeAddress>, PeerError> {
-        let result = identify(&self.transport, peer).await;
-        let id = match &result {
-            Ok(contact) => contact.id,
-            Err(error) if matches!(error.kind, PeerErrorKind::ThisNode) => {
-                self.transport.local().id
-            }
-            Err(_) => return result,
-        };
-
-        if let Some(ids) = &self.bootstrap_ids {
-            let indexes = (0..self.peers.len()).filter(|&index| self.peers[index] == *peer);
-            ids.lock().extend(indexes.map(|index| (index, id)));
-        }
-        result
-    }
-
-    /// Passes the bootstrap nodes to the state machine, which is not alone while one of them is
-    /// missing.
-    async fn report_bootstrap_nodes(&self) {
-        let Some(known) = &self.bootstrap_ids else {
-            return;
-        };
-        let ids = (0..self.peers.len()).map(|index| known.lock().get(&index).copied());
-        let input = Input::SetBootstrapNodes { ids: ids.collect() };
-        // The next query notices a driver that has stopped.
-        let _ = self.engine.send(DriverCommand::Input(input)).await;
-    }
 }
 
 fn warn_of(error: &JoinError, retry_in: Duration) {
@@ -439,6 +346,12 @@ fn warn_of(error: &JoinError, retry_in: Duration) {
             lookup: Some(QueryError::NotAdmitted),
             ..
         } => "ask the operators of the bootstrap nodes about their bans and their rule for peers",
+        _ if error
+            .main_cause()
+            .is_some_and(|cause| !cause.kind.is_unanswered()) =>
+        {
+            "check the addresses and the settings of the bootstrap nodes"
+        }
         _ => "check that the bootstrap nodes run, and that this network allows outgoing UDP",
     };
     tracing::warn!(%error, ?retry_in, "could not join; {hint}");

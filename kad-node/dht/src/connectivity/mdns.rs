@@ -5,6 +5,8 @@
 //! it, and otherwise it becomes one more contact. [`connect`](crate::Node::connect) also tries the
 //! announced addresses.
 //!
+//! By default only known ids are dialled: see [`Mdns`](crate::net::Mdns).
+//!
 //! Announcements are not authenticated, so [`local_peers`] accepts only local addresses, and limits
 //! peers and dials.
 
@@ -130,37 +132,37 @@ impl Task {
             }
             let next_dial = self.peers.lock().due().map(|due| due.since(self.now()));
             tokio::select! {
-                            biased;
-                            _ = &mut self.stopped => return true,
-                            Some((id, has_answered)) = dials.next() => {
-                                self.peers.lock().dial_finished(self.now(), id, has_answered);
-                                if has_answered {
-            tracing::info!(%id, "found a node in the local network");
-            } else {
-            tracing::debug!(%id, "a node of the local network does not answer");
+                biased;
+                _ = &mut self.stopped => return true,
+                Some((id, has_answered)) = dials.next() => {
+                    self.peers.lock().dial_finished(self.now(), id, has_answered);
+                    if has_answered {
+                        tracing::info!(%id, "found a node in the local network");
+                    } else {
+                        tracing::debug!(%id, "a node of the local network is unknown, or does not answer");
+                    }
+                }
+                Ok(()) = self.mode.changed() => {
+                    let mode = *self.mode.borrow_and_update();
+                    if let Err(error) = daemon.announce(&self.announcement, mode) {
+                        tracing::debug!(%error, "the announcement could not be changed");
+                    }
+                }
+                Ok(()) = self.table_state.changed() => {
+                    if *self.table_state.borrow_and_update() == TableState::Empty {
+                        self.peers.lock().redial_answered(self.now());
+                    }
+                }
+                event = daemon.next() => match event {
+                    Some(MdnsEvent::Discovered(peer)) => {
+                        tracing::debug!(id = %peer.id, addresses = ?peer.addresses, "a node of the local network was announced");
+                        self.peers.lock().discovered(self.now(), peer);
+                    }
+                    Some(MdnsEvent::Expired(id)) => self.peers.lock().expired(id),
+                    None => return false,
+                },
+                () = sleep(next_dial.unwrap_or(RESTART_DELAY)) => {}
             }
-                            }
-                            Ok(()) = self.mode.changed() => {
-                                let mode = *self.mode.borrow_and_update();
-                                if let Err(error) = daemon.announce(&self.announcement, mode) {
-                                    tracing::debug!(%error, "the announcement could not be changed");
-                                }
-                            }
-                            Ok(()) = self.table_state.changed() => {
-                                if *self.table_state.borrow_and_update() == TableState::Empty {
-                                    self.peers.lock().redial_answered(self.now());
-                                }
-                            }
-                            event = daemon.next() => match event {
-                                Some(MdnsEvent::Discovered(peer)) => {
-                                    tracing::debug!(id = %peer.id, addresses = ?peer.addresses, "a node of the local network was announced");
-                                    self.peers.lock().discovered(self.now(), peer);
-                                }
-                                Some(MdnsEvent::Expired(id)) => self.peers.lock().expired(id),
-                                None => return false,
-                            },
-                            () = sleep(next_dial.unwrap_or(RESTART_DELAY)) => {}
-                        }
         }
     }
 

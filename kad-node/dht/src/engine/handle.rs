@@ -6,14 +6,14 @@ use std::time::Duration;
 use kad_core::driver::Outcome;
 use kad_core::outcome::{self, QueryStats};
 use kad_core::protocol::CallAnswer;
-use kad_core::{Command, Contact, Event, Input, Kademlia, QueryError, QueryId};
+use kad_core::{Command, Contact, Event, Input, Kademlia, NodeId, QueryError, QueryId};
 use kad_net::quic::NodeAddress;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::engine::driver::DriverCommand;
-use crate::engine::join_state::{JoinState, TableState};
+use crate::engine::join_state::{JoinState, RecentContacts, TableState};
 use crate::error::NodeError;
 
 /// How long a query waits for the first contact after the node has started: longer than the timeout
@@ -257,6 +257,16 @@ pub(crate) struct WeakDriverHandle {
 }
 
 impl WeakDriverHandle {
+    /// Whether this node has met a peer in its own network: as a recent or a present contact, or as a
+    /// storing node.
+    pub(crate) async fn has_met(&self, id: NodeId, recent: &RecentContacts) -> bool {
+        let is_listed = self.inspect(move |machine| {
+            let mut storing_nodes = machine.storing_nodes().iter();
+            machine.table().get(id).is_some() || storing_nodes.any(|node| node.contact.id == id)
+        });
+        recent.contains(id) || is_listed.await.unwrap_or(false)
+    }
+
     /// Keeps the node alive only until the command is queued.
     pub(crate) async fn send(&self, command: DriverCommand) -> Result<(), NodeError> {
         let commands = self.commands.upgrade().ok_or(NodeError::Stopped)?;

@@ -3,6 +3,7 @@
 //! ```text
 //!   request   0  key prefixes of 8 bytes      answered from the index in memory
 //!             1  keys of 32 bytes             each value is read, and compared with its hash
+//!             2  keys of 32 bytes             an expired value counts until it is deleted
 //!   answer    accepts records: 0 or 1         then a `Holding` for each key
 //! ```
 
@@ -34,6 +35,8 @@ pub enum Check {
     Index,
     /// It reads the value, and removes it if it is damaged.
     Read,
+    /// It looks for the entry of the value, which may have expired.
+    Undeleted,
 }
 
 /// The answer for one key.
@@ -52,18 +55,19 @@ pub(crate) struct Holdings {
 }
 
 impl Check {
-    /// The most keys of a request: 32 KiB of prefixes, or reads of 4 MiB.
+    /// The most keys of a request: 32 KiB of prefixes, reads of 4 MiB, or 256 entries.
     pub const fn max_keys(self) -> usize {
         match self {
             Self::Index => 4096,
             Self::Read => 16,
+            Self::Undeleted => 256,
         }
     }
 
     const fn key_bytes(self) -> usize {
         match self {
             Self::Index => PREFIX_BYTES,
-            Self::Read => ID_BYTES,
+            Self::Read | Self::Undeleted => ID_BYTES,
         }
     }
 
@@ -82,6 +86,7 @@ fn parse_request(request: &[u8]) -> Option<(Check, Vec<Key>)> {
     let (check, keys) = match request {
         [0, keys @ ..] => (Check::Index, keys),
         [1, keys @ ..] => (Check::Read, keys),
+        [2, keys @ ..] => (Check::Undeleted, keys),
         _ => return None,
     };
     let keys = keys.chunks_exact(check.key_bytes());
@@ -138,7 +143,7 @@ impl HoldingsServer {
     /// `None` if the request is malformed or refused, or the store fails.
     pub(crate) async fn answer(self, request: Bytes) -> Option<Bytes> {
         let (check, keys) = parse_request(&request)?;
-        if check == Check::Read && !self.allows_reads {
+        if check != Check::Index && !self.allows_reads {
             return None;
         }
         let server = self.clone();
@@ -170,13 +175,17 @@ impl HoldingsServer {
 
     /// Blocks if the value is read.
     fn check(&self, key: Key, check: Check) -> Result<Holding, StoreError> {
+        let slot = Slot::new(key, Kind::Immutable);
+        if check == Check::Undeleted {
+            let entry = self.reader.entry(&slot)?;
+            return Ok(entry.map_or(Holding::Missing, |_| Holding::Held));
+        }
         if !self.reader.has_value(key.to_limbs()[0]) {
             return Ok(Holding::Missing);
         }
         if check == Check::Index {
             return Ok(Holding::Held);
         }
-        let slot = Slot::new(key, Kind::Immutable);
         match self.reader.get(&slot) {
             Ok(Some(_)) => Ok(Holding::Held),
             Ok(None) => Ok(Holding::Missing),
@@ -209,7 +218,7 @@ mod tests {
             Some((Check::Read, keys[..16].to_vec()))
         );
 
-        for malformed in [&[][..], &[2], &index[..8], &Check::Read.request(&keys)] {
+        for malformed in [&[][..], &[3], &index[..8], &Check::Read.request(&keys)] {
             assert_eq!(parse_request(malformed), None);
         }
     }

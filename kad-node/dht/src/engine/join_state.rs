@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kad_core::Contact;
 use kad_core::driver::MAX_SEEDS;
+use kad_core::{Contact, NodeId};
 use kad_net::quic::NodeAddress;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -61,6 +61,10 @@ impl RecentContacts {
         while contacts.len() > MAX_SEEDS {
             contacts.pop_front();
         }
+    }
+
+    pub(crate) fn contains(&self, id: NodeId) -> bool {
+        self.0.lock().iter().any(|contact| contact.id == id)
     }
 
     pub(crate) fn latest_first(&self) -> Vec<Contact<NodeAddress>> {

@@ -23,6 +23,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use super::address_filter::AddressFilter;
 use super::claims::Claims;
 use super::handlers::Handlers;
+use crate::connectivity::given_address::{GivenAddress, request_codec};
 use crate::environment::Environment;
 use crate::storage::hooks::AllStoreHooks;
 use crate::storage::policy::Policy;
@@ -33,6 +34,7 @@ pub(crate) struct Rpc {
     pub(crate) transport: Arc<NodeTransport>,
     /// Decodes all addresses; `addresses` filters them.
     pub(crate) codec: Codec,
+    pub(crate) external_address: Option<GivenAddress>,
     pub(crate) addresses: Arc<AddressFilter>,
     pub(crate) claims: Claims,
     pub(crate) gate: Gate,
@@ -79,9 +81,11 @@ impl Rpc {
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<VerifiedResponse, Failure> {
-        let frame = self
-            .codec
-            .encode_request(self.environment.now(), client_mode, request);
+        let frame = request_codec(&self.codec, self.external_address.as_ref()).encode_request(
+            self.environment.now(),
+            client_mode,
+            request,
+        );
         let frame = frame.map_err(|error| {
             tracing::debug!(%error, "a request could not be encoded");
             Failure::Local

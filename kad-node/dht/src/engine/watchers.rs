@@ -245,6 +245,7 @@ fn depth(machine: &Kademlia<NodeAddress>, k: usize) -> u8 {
     let mut distances: Vec<_> = machine
         .table()
         .contacts()
+        .filter(|entry| entry.stores)
         .map(|entry| entry.contact.id.distance(own))
         .collect();
     distances.sort_unstable();

@@ -10,7 +10,7 @@ use kad_net::quic::NodeAddress;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::Node;
+use super::{Diagnostics, Node};
 
 /// Contacts that are asked for the address of this node: two honest ones outvote a malicious one.
 const OBSERVERS: usize = 3;
@@ -40,12 +40,21 @@ impl ObservedAddresses {
     }
 }
 
+impl Diagnostics<'_> {
+    /// The socket for which the [external address](crate::Builder::external_address) stands now. `None`
+    /// without that setting, and while its host name has never been resolved.
+    #[must_use]
+    pub fn external_address(self) -> Option<SocketAddr> {
+        self.node.inner.external_address.as_ref()?.socket()
+    }
+}
+
 impl Node {
     /// The address that the user has given. Otherwise the addresses that most of the asked contacts
     /// see, and the listening addresses except loopback and wildcard ones. `None` if there are
     /// none.
     pub(super) async fn external_address(&self) -> Option<NodeAddress> {
-        if let Some(given) = self.inner.external_address {
+        if let Some(given) = self.diagnostics().external_address() {
             return NodeAddress::new(&[given]);
         }
 

@@ -124,13 +124,25 @@ impl<'a> HolderCounter<'a> {
         if let Some(peers) = self.all_peers.lock().clone() {
             return Ok(peers);
         }
-        let peers = match self.node.closest_holders(key).await {
+        let mut peers = match self.node.closest_holders(key).await {
             Err(NodeError::Query(
                 QueryError::NoContacts | QueryError::Unanswered | QueryError::NotAdmitted,
             )) => Vec::new(),
             peers => peers?,
         };
         if peers.len() < self.node.inner.config.k {
+            // A node that stores nothing for others may have a lease on a value.
+            let unused = self.node.inner.config.k - 1 - peers.len();
+            let non_storing = self.node.inner.engine.inspect(move |machine| {
+                let contacts = machine
+                    .table()
+                    .contacts()
+                    .filter(|entry| !entry.stores && entry.failures == 0);
+                Vec::from_iter(contacts.take(unused).map(|entry| entry.contact.clone()))
+            });
+            let mut non_storing = non_storing.await?;
+            non_storing.retain(|contact| peers.iter().all(|peer| peer.id != contact.id));
+            peers.append(&mut non_storing);
             *self.all_peers.lock() = Some(peers.clone());
         }
         Ok(peers)
@@ -170,7 +182,10 @@ impl<'a> HolderCounter<'a> {
         .await;
 
         for tally in &mut tallies {
-            if tally.needs_lookup && (self.check == Check::Read || is_short(tally)) {
+            if tally.needs_lookup && self.check == Check::Undeleted {
+                // A lookup does not find expired values.
+                tally.count.failed += 1;
+            } else if tally.needs_lookup && (self.check == Check::Read || is_short(tally)) {
                 self.look_up(tally).await?;
             }
         }

@@ -234,7 +234,7 @@ impl Cluster<'_> {
 
     /// The other machines that count as storing nodes, whether they answer or not; empty in an open
     /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget),
-    /// or until another node answers at its address.
+    /// or until a new storing node has joined at its address.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].

@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::NodeError;
 use crate::api::Api;
 use crate::api::server::Connection;
+use crate::api::turns::{MAX_EVENT_STREAMS, event_stream_limit};
 use crate::api::types::{Code, Problem};
 
 /// An event with a name and JSON data.
@@ -33,8 +34,7 @@ pub(super) fn respond(
     events: BoxStream<'static, Result<Event, NodeError>>,
 ) -> Result<Response, Problem> {
     let permit = api.shared.queues.event_streams.clone().try_acquire_owned();
-    let permit =
-        permit.map_err(|_| Problem::new(Code::Unavailable, "too many event streams are open"))?;
+    let permit = permit.map_err(|_| too_many_streams())?;
     let events = events.map(move |result| {
         let _held = (&permit, &connection);
         Ok::<_, Infallible>(
@@ -44,4 +44,18 @@ pub(super) fn respond(
     Ok(Sse::new(events)
         .keep_alive(KeepAlive::default())
         .into_response())
+}
+
+fn too_many_streams() -> Problem {
+    let limit = event_stream_limit();
+    let hint = if limit < MAX_EVENT_STREAMS {
+        "close a watch, or raise the node's limit on open files (ulimit -n) to 2048"
+    } else {
+        "close a watch, or use a further node"
+    };
+    Problem::new(
+        Code::Unavailable,
+        format!("too many event streams are open (limit {limit})"),
+    )
+    .with_hint(hint)
 }

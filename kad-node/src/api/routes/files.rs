@@ -123,8 +123,7 @@ pub(super) async fn put(
 
     let reference = stored.reference().reveal();
     let mut dropped = Vec::new();
-    if let (Some(version), Some(keep), true) = (&version, query.keep, stored.replicas.is_complete())
-    {
+    if let (Some(version), Some(keep)) = (&version, query.keep) {
         let pruned = node.names().prune(&version.name, version.key, keep).await;
         dropped = pruned.map_err(|error| Problem {
             reference: Some(reference.as_str().into()),

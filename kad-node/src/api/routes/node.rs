@@ -56,6 +56,21 @@ pub(super) async fn health(State(api): State<Api>) -> Result<(StatusCode, Json<H
     ))
 }
 
+/// Succeeds while the state machine responds. A restart would not mend a lack of peers or of space.
+pub(super) async fn livez(State(api): State<Api>) -> Result<&'static str, Problem> {
+    api.node.diagnostics().stats().await?;
+    Ok("ok\n")
+}
+
+/// The response omits the cause of the error, which may have addresses and paths.
+pub(super) async fn readyz(State(api): State<Api>) -> Result<&'static str, Problem> {
+    match api.node.diagnostics().ready().await {
+        Ok(()) => Ok("ok\n"),
+        Err(error) => Err(Problem::new(Code::Unavailable, error.to_string())
+            .with_hint("'kad-node status' says what to do")),
+    }
+}
+
 pub(super) async fn alive(State(Api { node, .. }): State<Api>) -> Reply<Alive> {
     if let Some(error) = node.local_store().error() {
         return Err(NodeError::Store(error).into());
@@ -167,7 +182,7 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
             NetworkKind::Open | NetworkKind::Private => {
                 "this kind of network counts only nodes that answer, so there is nothing to forget"
             }
-            NetworkKind::Cluster => "'kad-node status' lists the nodes that do not answer",
+            NetworkKind::Cluster => "run it at a node whose 'kad-node status' lists this id",
         }),
         ForgetError::Answers(_) => {
             Problem::new(Code::Conflict, format!("node {peer} still answers"))

@@ -11,10 +11,16 @@ use crate::diagnostics::IgnoredAddress;
 use crate::net::Scope;
 use crate::{AppNode, Mode, ModePolicy, NodeError};
 
-pub(super) async fn warnings(node: &AppNode) -> Result<Vec<String>, NodeError> {
+const PROXY_REMEDY: &str = "start each server with --external-address and its own address, or make \
+                            the proxy keep source addresses";
+
+pub(super) async fn warnings(
+    node: &AppNode,
+    options: &ApiOptions,
+) -> Result<Vec<String>, NodeError> {
     let mut warnings = Vec::new();
+    let contacts = node.peers().contacts().await?;
     if node.diagnostics().network_kind().is_trusted() && !node.is_member() {
-        let contacts = node.peers().contacts().await?;
         let mut sockets = contacts
             .iter()
             .flat_map(|(_, contact)| contact.address.sockets());
@@ -25,6 +31,24 @@ pub(super) async fn warnings(node: &AppNode) -> Result<Vec<String>, NodeError> {
                      or restart with --network-kind open"
             )
         }));
+    }
+    // Members find their paths by id.
+    if !node.is_member() {
+        let peers = Vec::from_iter(
+            contacts
+                .iter()
+                .map(|(_, contact)| contact.address.sockets()[0]),
+        );
+        warnings.extend(proxy_warning(&peers, node.diagnostics().external_address()));
+    }
+    if let (Some(name), None) = (
+        &options.external_address,
+        node.diagnostics().external_address(),
+    ) {
+        warnings.push(format!(
+            "the external address {name} cannot be resolved, so peers list the source address of \
+             this node; check --external-address"
+        ));
     }
     warnings.extend(port_warning(
         node.local().address.sockets(),
@@ -46,7 +70,7 @@ impl ApiOptions {
             .iter()
             .find(|candidate| candidate.kind == CandidateKind::Verified);
         let mode = *node.diagnostics().mode().borrow();
-        match (self.mode, mode, verified, self.external_address) {
+        match (self.mode, mode, verified, &self.external_address) {
             (_, Mode::Server, ..) if node.is_member() => member_paths(node),
             (ModePolicy::Server | ModePolicy::Client, ..) => "by configuration".to_owned(),
             (_, Mode::Server, Some(verified), _) => {
@@ -119,7 +143,47 @@ fn port_warning(local: &[SocketAddr], scope: Scope) -> Option<String> {
     })
 }
 
+/// The private host of most of these addresses, if it has at least two of them.
+fn main_private_host(addresses: &[SocketAddr]) -> Option<IpAddr> {
+    let count = |host: &IpAddr| {
+        addresses
+            .iter()
+            .filter(|address| address.ip() == *host)
+            .count()
+    };
+    let mut hosts = addresses.iter().map(SocketAddr::ip);
+    hosts.find(|host| !is_public(*host) && count(host) > (addresses.len() / 2).max(1))
+}
+
+/// Warns if a proxy seems to replace the source addresses of the peers. Peers on this machine
+/// suggest a proxy only if the node is reached at an `external` address of another host.
+fn proxy_warning(peers: &[SocketAddr], external: Option<SocketAddr>) -> Option<String> {
+    let host = main_private_host(peers)?;
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let is_local =
+        |ip: IpAddr| ip.is_loopback() || interfaces.iter().any(|interface| interface.ip() == ip);
+    if is_local(host) && external.is_none_or(|external| is_local(external.ip())) {
+        return None;
+    }
+    Some(format!(
+        "most peers appear at {host}; unless they run on that machine, a proxy in front of this \
+         node hides their addresses, and they cannot find each other; {PROXY_REMEDY}"
+    ))
+}
+
 fn ignored_warning(ignored: &[IgnoredAddress]) -> Option<String> {
+    let addresses = Vec::from_iter(ignored.iter().map(|ignored| ignored.address));
+    if let Some(host) = main_private_host(&addresses) {
+        let peer = ignored
+            .iter()
+            .find(|ignored| ignored.address.ip() == host)?
+            .returned_by;
+        return Some(format!(
+            "the peer at {peer} lists several nodes at the private address {host}, which this node \
+             ignores; that peer is probably behind a proxy; {PROXY_REMEDY}"
+        ));
+    }
+
     let describe =
         |ignored: &IgnoredAddress| format!("{} (from {})", ignored.address, ignored.returned_by);
     let list: Vec<_> = ignored.iter().map(describe).collect();

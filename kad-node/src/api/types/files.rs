@@ -20,8 +20,8 @@ pub(crate) struct PutFileQuery {
         )
     )]
     pub(crate) name: Option<String>,
-    /// Unpins all but this number of the name's last versions, 1 to 1000, if the file gets all its
-    /// replicas. It applies only to this request. Default: all versions stay.
+    /// Unpins all but this number of the name's last versions, 1 to 1000. The last version with all
+    /// replicas stays too. It applies only to this request. Default: all versions stay.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub(crate) keep: Option<u16>,
     /// Whether an empty body may replace a version with content. Default false.

@@ -1,13 +1,13 @@
 //! Reads and writes settings in the notation of their flags.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de};
 
+use crate::Peer;
 use crate::cli::parse::{
     parse_duration, parse_external_address, parse_max_storage, parse_parity, parse_rate,
 };
@@ -32,7 +32,7 @@ pub(crate) fn store<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, 
 
 pub(crate) fn external_address<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> Result<Option<SocketAddr>, D::Error> {
+) -> Result<Option<Peer>, D::Error> {
     let address = parse_external_address(&String::deserialize(deserializer)?);
     address
         .map(Some)

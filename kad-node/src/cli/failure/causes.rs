@@ -12,8 +12,7 @@ use crate::files::directory::{DirectoryError, ExtractError, PackError};
 use crate::identity::KeyFileError;
 use crate::local_store::{DenyFileError, StoreError};
 use crate::members::AdoptionError;
-use crate::peers::{PeerError, PeerErrorKind};
-use crate::{JoinError, NodeError, QueryError, SpawnError};
+use crate::{JoinError, NodeError, SpawnError};
 
 impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Self {
@@ -32,41 +31,18 @@ impl From<JoinError> for Failure {
                 "start a node with 'kad-node run', or name the directory of a running node with \
                  --data DIR",
             )
-            .with_hint("or join a network with --bootstrap HOST:PORT, KAD_BOOTSTRAP or --mainline"),
-            JoinError::Unreachable { ref bootstrap, .. } if are_unresolved(bootstrap) => Self::new(
-                Code::NoPeers,
-                format!("no bootstrap node can be used: {error}"),
-            )
-            .with_hint("check the host name, or give an IP address"),
-            JoinError::Unreachable {
-                lookup: Some(QueryError::NotAdmitted),
-                ..
-            } => Self::new(
-                Code::NoPeers,
-                format!("no bootstrap node can be used: {error}"),
-            )
-            .with_hint("ask its operator about its bans and its rule for peers")
-            .with_hint("a network of members admits only nodes that run with --join FILE"),
-            JoinError::Unreachable { .. } => Self::new(
-                Code::NoPeers,
-                format!("no bootstrap node can be used: {error}"),
-            )
-            .with_hint("if it belongs to another network, give its --network and parameters")
-            .with_hint("a network of members admits only nodes that run with --join FILE")
             .with_hint(
-                "if it does not answer, check that it is running, and that no firewall \
-                         blocks UDP",
+                "or join a network with --bootstrap HOST:PORT, KAD_BOOTSTRAP, --mdns or --mainline",
             ),
+            JoinError::Unreachable { .. } => Problem {
+                detail: format!("no bootstrap node can be used: {error}"),
+                ..error.into()
+            }
+            .into(),
             _ => Problem::from(error).into(),
         };
         failure.with_status(EXIT_USAGE)
     }
-}
-
-/// Whether no host name of these bootstrap nodes was resolved, so that no node was asked.
-fn are_unresolved(bootstrap: &[PeerError]) -> bool {
-    let is_unresolved = |error: &PeerError| matches!(error.kind, PeerErrorKind::Unresolved(_));
-    !bootstrap.is_empty() && bootstrap.iter().all(is_unresolved)
 }
 
 impl From<SpawnError> for Failure {

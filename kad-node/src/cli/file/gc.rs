@@ -17,7 +17,8 @@ Examples:
 
 The node deletes its expired records, and the chunks of all removed pins, which it can then no longer restore. Other \
 nodes keep their replicas: run the command on each node that is short of space. Outside a network of members, a chunk \
-that was stored with peers stays until its TTL ends, by default within 24 hours of its pin's removal.")]
+that was stored with peers stays until its TTL ends, by default within 24 hours of its pin's removal. Members wait for \
+that only while a put with --ttl may have the same chunks.")]
 pub(crate) struct Args {
     /// Delete although this member may not know all pins, which can destroy the last replica of a
     /// pinned chunk
@@ -41,8 +42,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         );
     }
     if collected.freed_bytes == 0 {
-        text += "\noutside a network of members, chunks stay until their TTL ends, by default \
-                 within 24 hours of their pin's removal";
+        text += "\nchunks stay until their TTL ends, by default within 24 hours of their pin's \
+                 removal; members delete them sooner, unless a put with --ttl may need them";
     }
     Ok(Output::new(collected, text))
 }

@@ -67,8 +67,8 @@ pub(crate) struct Args {
     /// Point this name to the new version; other nodes read it as NAME@MEMBER or NAME@OWNER_ID
     #[arg(long, conflicts_with = "ttl")]
     name: Option<Name>,
-    /// Unpin all but the last N versions of the name, if this put reads every entry and gets all its
-    /// replicas [default: all versions stay]
+    /// Unpin all but the last N versions of the name, if this put reads every entry; the last version
+    /// with all replicas stays too [default: all versions stay]
     #[arg(long, value_name = "N", requires = "name", conflicts_with_all = ["label", "ttl"], value_parser = parse_keep)]
     keep: Option<u16>,
     /// Let an empty input, or a directory without files, replace a version with content
@@ -210,16 +210,14 @@ impl Args {
         let (Some(name), Some(keep)) = (&stored.name, self.keep) else {
             return Ok(Vec::new());
         };
-        if !is_whole || stored.replicas.missing.is_some() {
-            let lack = if is_whole {
-                "replicas"
-            } else {
-                "parts of the input"
-            };
-            warn(&format!(
-                "--keep has dropped no version, as the new version lacks {lack}"
-            ));
+        if !is_whole {
+            warn("--keep has dropped no version, as the new version lacks parts of the input");
             return Ok(Vec::new());
+        }
+        if stored.replicas.missing.is_some() {
+            warn(
+                "the new version lacks replicas, so --keep also keeps the last version that had all",
+            );
         }
         let key = stored.key.clone();
         let request = client.delete(format!("/v1/names/{name}/versions"));

@@ -25,7 +25,7 @@ struct Started {
     network: String,
     network_id: String,
     mode: Mode,
-    external_address: Option<SocketAddr>,
+    external_address: Option<String>,
     /// The value of `--bootstrap` that finds this node in the Mainline DHT.
     bootstrap: Option<String>,
     data: Option<String>,
@@ -77,7 +77,7 @@ pub(super) fn announce(
         } else {
             Mode::Server
         },
-        external_address: settings.external_address,
+        external_address: settings.external_address.as_ref().map(ToString::to_string),
         bootstrap: is_in_mainline.then(|| Bootstrap::Mainline(node.keypair().public()).to_string()),
         data: data.map(ToString::to_string),
         socket: data.map(|data| data.socket().display().to_string()),
@@ -96,7 +96,7 @@ fn describe(started: &Started) -> String {
         "network",
         format!("{} ({})", started.network, started.network_id),
     );
-    text.fields("external", started.external_address);
+    text.fields("external", started.external_address.as_ref());
     text.fields(
         "join it",
         started

@@ -1,5 +1,5 @@
 //! The flags of `run`. Each setting has a config key of the same name; `--no-relay` is
-//! `relay = false`, `--store` is `store_url`, and `--mdns` is `mdns_on_loopback`.
+//! `relay = false`, `--store` is `store_url`, and `--mdns` is `mdns_discovery`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -7,7 +7,6 @@ use std::path::{self, PathBuf};
 use std::time::Duration;
 
 use super::custom;
-use crate::Builder;
 use crate::cli::arguments::{ChunkArgs, JoinArgs};
 use crate::cli::config::keys::{Keys, parse_name};
 use crate::cli::config::{ContentSetting, ModeSetting, Settings, given_or};
@@ -23,6 +22,7 @@ use crate::cli::saved_settings::{Changes, SavedSettings};
 use crate::cli::{member, system_service};
 use crate::local_store::DenyList;
 use crate::net::Mdns;
+use crate::{Builder, ModePolicy, Peer};
 
 /// The UDP port without `--listen`.
 const DEFAULT_PORT: u16 = 4000;
@@ -58,10 +58,10 @@ pub(crate) struct Args {
     /// 0.0.0.0:4000 and [::]:4000]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
-    /// Address at which peers reach this node, if a router or a container host forwards it to the
-    /// listening address; implies server mode [default: the address that peers see]
-    #[arg(long, value_name = "ADDR", value_parser = parse_external_address)]
-    external_address: Option<SocketAddr>,
+    /// Address or host name at which peers reach this node, if a router or a container host forwards
+    /// it to the listening address; implies server mode [default: the address that peers see]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_external_address)]
+    external_address: Option<Peer>,
     /// Space for all records and pins, such as 500GB [default: half of the disk that was free when
     /// the data directory was created, at most 5GB in an open network; 1GB without a directory]
     #[arg(long, value_name = "SIZE", value_parser = parse_max_storage)]
@@ -99,10 +99,10 @@ pub(crate) struct Args {
     /// is not saved
     #[arg(long, value_name = "PID")]
     pub(super) parent: Option<u32>,
-    /// The data directory will be deleted, so a cluster does not count this node as a holder of
-    /// replicas; it is not saved
+    /// The data directory will be deleted: the node joins as a client unless --mode is given, and a
+    /// server hands its records over when it stops; it is not saved
     #[arg(long)]
-    temporary: bool,
+    pub(super) temporary: bool,
     /// Deny list: a file of keys and publishers that this node does not serve, and of peers that it bans; reloaded on SIGHUP
     #[arg(long, value_name = "FILE")]
     deny: Option<PathBuf>,
@@ -134,8 +134,8 @@ pub(crate) struct Args {
     /// for more than one
     #[arg(long, value_name = "NAME", help_heading = "HTTP")]
     http_host: Vec<String>,
-    /// Serve metrics for Prometheus at http://ADDR/metrics; anyone who reaches the address can read
-    /// them
+    /// Serve /metrics for Prometheus, and /livez and /readyz for probes; anyone who reaches the
+    /// address can read them
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
     metrics: Option<SocketAddr>,
     /// Format of the log on standard error [default: text]
@@ -152,9 +152,6 @@ pub(crate) struct Args {
     no_port_mapping: bool,
     #[command(flatten)]
     join: JoinArgs,
-    /// Use mDNS on loopback too [default: only if other machines can reach this node]
-    #[arg(long, conflicts_with = "no_mdns", help_heading = "Network")]
-    mdns: bool,
     #[command(flatten)]
     chunks: ChunkArgs,
 }
@@ -227,7 +224,10 @@ impl Args {
         self.join.apply(settings)?;
         self.chunks.apply(settings);
         settings.listen = given_or(&self.listen, &settings.listen);
-        settings.external_address = self.external_address.or(settings.external_address);
+        settings.external_address = self
+            .external_address
+            .clone()
+            .or_else(|| settings.external_address.take());
         settings.max_storage = self.max_storage.or(settings.max_storage);
         settings.undo_period = self.undo_period.or(settings.undo_period);
         settings.max_upload = self.max_upload.or(settings.max_upload);
@@ -251,8 +251,6 @@ impl Args {
             .clone()
             .or_else(|| settings.object_store.take());
         settings.object_retention = self.object_retention.or(settings.object_retention);
-        settings.mdns |= self.mdns;
-        settings.mdns_on_loopback |= self.mdns;
         // The next start may have another working directory.
         for file in [&mut settings.identity, &mut settings.deny]
             .into_iter()
@@ -264,15 +262,25 @@ impl Args {
         Ok(())
     }
 
-    pub(super) fn builder(&self, settings: &Settings) -> Result<Builder, Failure> {
-        let mdns = if settings.mdns_on_loopback {
-            Mdns::Always
+    /// A temporary node that joins a network is a client, unless it is asked to be a server. It would
+    /// otherwise take replicas away from the nodes that stay.
+    pub(super) fn mode_policy(&self, settings: &Settings) -> ModePolicy {
+        let is_chosen = self.mode.is_some()
+            || settings.mode != ModeSetting::Auto
+            || settings.external_address.is_some()
+            || settings.membership.is_some();
+        let joins = settings.has_bootstrap() || settings.mdns_discovery;
+        if self.temporary && joins && !is_chosen {
+            ModePolicy::Client
         } else {
-            Mdns::Auto
-        };
+            settings.mode.into()
+        }
+    }
+
+    pub(super) fn builder(&self, settings: &Settings) -> Result<Builder, Failure> {
         let mut builder = settings
-            .builder(mdns)?
-            .mode(settings.mode.into())
+            .builder(Mdns::Auto)?
+            .mode(self.mode_policy(settings))
             .default_port(DEFAULT_PORT)
             .stores(settings.store)
             .peer_record(settings.peer_record)
@@ -281,8 +289,8 @@ impl Args {
         for address in &settings.listen {
             builder = builder.listen(*address);
         }
-        if let Some(address) = settings.external_address {
-            builder = builder.external_address(address);
+        if let Some(address) = &settings.external_address {
+            builder = builder.external_address(address.clone());
         }
         if let Some(bytes) = settings.max_storage {
             builder = builder.max_storage(bytes);

@@ -14,7 +14,7 @@ use crate::cli::failure::Failure;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time for a regular stop. No other process would end a node whose store hangs.
-const STOP_TIMEOUT: Duration = Duration::from_secs(8);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Raises SIGTERM once `parent` has ended, which also interrupts the start of the node.
 pub(super) fn stop_with(parent: u32) -> Result<(), Failure> {

@@ -21,6 +21,9 @@ pub(super) async fn shut_down(
 ) -> CommandResult {
     let only_here = if has_left {
         Some(0)
+    } else if data.is_none() && store.is_none() && node.diagnostics().is_storing() {
+        // The handover counts the records.
+        None
     } else {
         let counted = tokio::time::timeout(COUNT_TIMEOUT, node.diagnostics().replicas()).await;
         counted
@@ -33,6 +36,8 @@ pub(super) async fn shut_down(
         .map(|(reason, count)| (reason.to_owned(), count.into()))
         .collect();
     let report = node.shutdown().await?;
+    let handover = report.handover.filter(|_| !has_left);
+    let only_here = handover.map_or(only_here, |handover| handover.lost);
     let contacts = report.contacts;
     let records = report.records;
     let mut text = match (store, data) {
@@ -42,11 +47,21 @@ pub(super) async fn shut_down(
             counted(contacts as u64, "contact"),
             counted(records, "record")
         ),
-        (None, None) => "stopped; nothing was saved (no data directory)".to_owned(),
+        (None, None) => "stopped; nothing was saved (no lasting data directory)".to_owned(),
     };
+    if let Some(handover) = handover.filter(|handover| handover.sent > 0) {
+        text += &format!(
+            "\nhanded {} over to other nodes",
+            counted(handover.sent, "replica")
+        );
+    }
     text += &match only_here {
         Some(0) if has_left => "\nthe node has left its network".to_owned(),
         Some(0) => "\nother nodes hold all of its records".to_owned(),
+Some(records) if handover.is_some() => format!("\nlost {}, which no other node has taken", counted(records, "record")),
+None if handover.is_some() => format!(
+            "\nthe handover has not ended in time, so up to {} may be lost; 'kad-node admin leave' \
+             has no time limit", counted(records, "record")),
         Some(records) => format!(
             "\nno other node holds {} of this node; 'kad-node admin leave' hands records over before a \
              node stops",
@@ -63,6 +78,7 @@ pub(super) async fn shut_down(
         "records": records,
         "left": has_left,
         "only_here": only_here,
+        "handed_over": handover.map(|handover| handover.sent),
         "stored": stats.records_stored,
         "refused": refused,
         "invalid_responses": stats.invalid_responses,

@@ -75,10 +75,12 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 observed: NodeAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))),
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                stores: true,
             },
             Request::FindNode { .. } => Response::Nodes {
                 closer,
                 peer_record: None,
+                stores: true,
             },
             Request::FindValue(_) => Response::Values {
                 coverage: Coverage::Full,

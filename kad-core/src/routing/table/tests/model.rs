@@ -439,6 +439,13 @@ proptest! {
                     let fast = matches!(admission, InsertResult::Replaced { reason: ReplaceReason::Faster, .. });
                     prop_assert!(wanted || fast || !enters, "an unknown peer that may enter is worth a PING");
                     model.answered(&config, now, &contact, rtt);
+                    if admission == InsertResult::Surplus {
+                        // It leaves the replacement cache, and changes nothing else.
+                        for waiting in model.waiting.values_mut() {
+                            waiting.retain(|held| held.contact.id != contact.id);
+                        }
+                    }
+                    prop_assert!(table.surplus().all(|entry| table.get(entry.contact.id).is_none()));
                 }
                 Action::Failed(contact) => {
                     let _ = table.on_failure(Instant::ZERO, &contact);

@@ -145,7 +145,7 @@ proptest! {
                 Action::Answered(contact, rtt) => {
                     let rtt = rtt.map(|rtt| Duration::from_micros(rtt.into()));
                     let admission = table.on_response(at(step as u64), &contact, rtt);
-                    if !matches!(admission, InsertResult::Refused(_)) {
+                    if !matches!(admission, InsertResult::Refused(_) | InsertResult::Surplus) {
                         owed.insert(contact.id);
                     }
                     None

@@ -105,6 +105,9 @@ pub enum EntryError {
     /// The file system has refused to read or to create the entry.
     #[error("was left out: {0}")]
     FileSystem(io::Error),
+    /// The entry was restored, but the file system has refused its mode or its time.
+    #[error("lacks its mode or its time: {0}")]
+    Attributes(io::Error),
     /// The directory could not be listed to its end.
     #[error("lacks its entries: {0}")]
     Unlisted(io::Error),

@@ -11,13 +11,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{self, Either};
-use rustix::io::Errno;
 use tokio::sync::mpsc;
 
 use super::content::Decoder;
 use super::listing::{Listing, Row};
 use super::source::{Cursor, MAX_PIECE};
-use super::staging::{Staging, unwritable};
+use super::staging::{Staging, concerns_one_entry, unwritable};
 use super::{
     Directory, DirectoryError, EntryError, EntryKind, EntryProblem, ExtractError, Report, Source,
     Totals, spawn_blocking,
@@ -52,7 +51,8 @@ impl Directory {
     /// regular files read so far, and their total.
     ///
     /// An entry is left out and [reported](Report::problems) if its content is unavailable or damaged, or
-    /// if the file system refuses its name.
+    /// if the file system refuses it, as exFAT refuses links. An entry without its mode or its time is
+    /// reported too. Only a full or failing disk ends the extraction.
     ///
     /// # Errors
     /// See [`ExtractError`]. The call can be repeated after an error.
@@ -212,7 +212,7 @@ impl<'a> Subtree<'a> {
         let is_child = |path: &Path| !path.as_os_str().as_bytes().contains(&b'/');
         let children = || self.descendants().filter(|(path, _)| is_child(path));
 
-        let staging = Staging::create(target, children().map(|(name, _)| name))?;
+        let mut staging = Staging::create(target, children().map(|(name, _)| name))?;
         self.check_space(target)?;
         let mut left_out = LeftOut {
             target,
@@ -237,21 +237,28 @@ impl<'a> Subtree<'a> {
         }
         for (path, row) in of_kind(EntryKind::Link) {
             if !left_out.contains(path) {
-                left_out.record(path, staging.convert_to_link(path, row).map_err(Into::into))?;
+                left_out.record(path, staging.convert_to_link(path, row))?;
             }
         }
-        let is_restored = |(path, _): &(&Path, &Row)| !left_out.contains(path);
         // Parents come last, because their modes may deny access.
-        for (path, row) in of_kind(EntryKind::Directory).rev().filter(is_restored) {
-            if !is_child(path) {
-                staging
-                    .finish_directory(path, row)
-                    .map_err(unwritable(&target.join(path)))?;
+        for (path, row) in of_kind(EntryKind::Directory).rev() {
+            if !is_child(path) && !left_out.contains(path) {
+                left_out.record(path, staging.finish_directory(path, row))?;
             }
         }
+
         staging
-            .commit(self.root, children().filter(is_restored))
+            .begin_commit(self.root)
             .map_err(unwritable(target))?;
+        for (name, row) in children() {
+            if !left_out.contains(name) {
+                left_out.record(name, staging.move_child(name, row))?;
+            }
+        }
+        staging.commit(self.root).map_err(unwritable(target))?;
+
+        let is_restored =
+            |(path, _): &(&Path, &Row)| !path.ancestors().any(|path| left_out.contains(path));
         let mut rows = vec![*self.root];
         rows.extend(self.descendants().filter(is_restored).map(|(_, row)| *row));
         Ok(Report::new(Totals::of(&rows), left_out.into_problems()))
@@ -344,7 +351,7 @@ impl<'a> Content<'a> {
     }
 }
 
-/// The entries that were not restored.
+/// The entries that were not restored as they are.
 struct LeftOut<'a> {
     target: &'a Path,
     /// The causes by the relative paths of the entries.
@@ -360,7 +367,9 @@ impl<'a> LeftOut<'a> {
     ) -> Result<(), ExtractError> {
         match result {
             Ok(()) => {}
-            Err(EntryError::FileSystem(error)) if !concerns_one_entry(&error) => {
+            Err(EntryError::FileSystem(error) | EntryError::Attributes(error))
+                if !concerns_one_entry(&error) =>
+            {
                 return Err(unwritable(&self.target.join(path))(error));
             }
             Err(cause) => drop(self.causes.insert(path, cause)),
@@ -368,8 +377,12 @@ impl<'a> LeftOut<'a> {
         Ok(())
     }
 
+    /// Whether an entry is missing.
     fn contains(&self, path: &Path) -> bool {
-        self.causes.contains_key(path)
+        !matches!(
+            self.causes.get(path),
+            None | Some(EntryError::Attributes(_))
+        )
     }
 
     fn is_unavailable(&self, path: &Path) -> bool {
@@ -395,18 +408,4 @@ impl<'a> LeftOut<'a> {
         };
         self.causes.into_iter().map(problem).collect()
     }
-}
-
-/// Whether the file system has refused the name or the size of an entry, or its parent is missing.
-fn concerns_one_entry(error: &io::Error) -> bool {
-    let causes = [
-        Errno::NAMETOOLONG,
-        Errno::INVAL,
-        Errno::ILSEQ,
-        Errno::EXIST,
-        Errno::NOENT,
-        Errno::NOTDIR,
-        Errno::FBIG,
-    ];
-    Errno::from_io_error(error).is_some_and(|errno| causes.contains(&errno))
 }

@@ -16,6 +16,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT};
+use rustix::io::Errno;
 
 use super::listing::Row;
 use super::{EntryError, EntryKind, ExtractError};
@@ -34,6 +35,8 @@ pub(super) struct Staging {
     name: PathBuf,
     /// The bits that restored modes keep.
     allowed_mode: u16,
+    /// The bits that the mode of the root keeps.
+    root_mode: u16,
     target: Target,
 }
 
@@ -57,8 +60,10 @@ impl Staging {
         target.uncommitted.push(name.clone());
         let directory =
             open(&target.directory, &name, OFlags::DIRECTORY).map_err(unwritable(path))?;
+        let allowed_mode = allowed_mode(&directory).map_err(unwritable(path))?;
         Ok(Self {
-            allowed_mode: allowed_mode(&directory).map_err(unwritable(path))?,
+            allowed_mode,
+            root_mode: allowed_mode & target.allowed_mode().map_err(unwritable(path))?,
             directory,
             name,
             target,
@@ -87,62 +92,69 @@ impl Staging {
             return Err(error);
         }
         if row.kind == EntryKind::File {
-            restore_attributes(&file, row, self.allowed_mode)?;
+            restore_attributes(&file, row, self.allowed_mode).map_err(EntryError::Attributes)?;
         }
         Ok(())
     }
 
     /// Replaces a placeholder with its link.
-    pub(super) fn convert_to_link(&self, path: &Path, row: &Row) -> io::Result<()> {
+    pub(super) fn convert_to_link(&self, path: &Path, row: &Row) -> Result<(), EntryError> {
         let mut target = Vec::new();
         open(&self.directory, path, OFlags::RDONLY)?.read_to_end(&mut target)?;
-        rustix::fs::unlinkat(&self.directory, path, AtFlags::empty())?;
-        rustix::fs::symlinkat(target, &self.directory, path)?;
+        rustix::fs::unlinkat(&self.directory, path, AtFlags::empty()).map_err(io::Error::from)?;
+        rustix::fs::symlinkat(target, &self.directory, path).map_err(io::Error::from)?;
         rustix::fs::utimensat(
             &self.directory,
             path,
             &times(row),
             AtFlags::SYMLINK_NOFOLLOW,
-        )?;
-        Ok(())
+        )
+        .map_err(|error| EntryError::Attributes(error.into()))
     }
 
     /// Restores the attributes of a complete directory that is not a child of the root.
-    pub(super) fn finish_directory(&self, path: &Path, row: &Row) -> io::Result<()> {
-        let directory = open(&self.directory, path, OFlags::DIRECTORY)?;
-        restore_attributes(&directory, row, self.allowed_mode)
+    pub(super) fn finish_directory(&self, path: &Path, row: &Row) -> Result<(), EntryError> {
+        open(&self.directory, path, OFlags::DIRECTORY)
+            .and_then(|directory| restore_attributes(&directory, row, self.allowed_mode))
+            .map_err(EntryError::Attributes)
     }
 
-    /// Moves the children of the root into the target, and waits for the disk.
-    pub(super) fn commit<'a>(
-        mut self,
-        root: &Row,
-        children: impl Iterator<Item = (&'a Path, &'a Row)>,
-    ) -> io::Result<()> {
-        let target = &mut self.target;
-        let root_mode = self.allowed_mode & target.allowed_mode()?;
+    /// Prepares the target for the children of the root.
+    pub(super) fn begin_commit(&self, root: &Row) -> io::Result<()> {
         // Without this, a power failure could leave the final names with incomplete contents.
-        sync(&target.directory)?;
+        sync(&self.target.directory)?;
         // A private root must protect its children from the moment they arrive.
         let writable_root = Row {
             mode: root.mode | OWNER_MODE,
             ..*root
         };
-        target.restore_attributes(&writable_root, root_mode | OWNER_MODE)?;
-        for (name, row) in children {
-            let is_directory = row.kind == EntryKind::Directory;
-            let directory = is_directory
-                .then(|| open(&self.directory, name, OFlags::DIRECTORY))
-                .transpose()?;
-            rustix::fs::renameat(&self.directory, name, &target.directory, name)?;
-            target.uncommitted.push(name.to_owned());
-            // A read-only directory cannot be moved, so its mode is restored afterwards.
-            if let Some(directory) = directory {
-                restore_attributes(&directory, row, self.allowed_mode)?;
-            }
+        self.target
+            .restore_attributes(&writable_root, self.root_mode | OWNER_MODE)
+    }
+
+    /// Moves a child of the root into the target.
+    pub(super) fn move_child(&mut self, name: &Path, row: &Row) -> Result<(), EntryError> {
+        let is_directory = row.kind == EntryKind::Directory;
+        let directory = is_directory
+            .then(|| open(&self.directory, name, OFlags::DIRECTORY))
+            .transpose()?;
+        rustix::fs::renameat(&self.directory, name, &self.target.directory, name)
+            .map_err(io::Error::from)?;
+        self.target.uncommitted.push(name.to_owned());
+
+        // A read-only directory cannot be moved, so its mode is restored afterwards.
+        if let Some(directory) = directory {
+            restore_attributes(&directory, row, self.allowed_mode)
+                .map_err(EntryError::Attributes)?;
         }
-        rustix::fs::unlinkat(&target.directory, &self.name, AtFlags::REMOVEDIR)?;
-        target.restore_attributes(root, root_mode)?;
+        Ok(())
+    }
+
+    /// Removes the staging directory with any child that could not be moved, and waits for the disk.
+    pub(super) fn commit(mut self, root: &Row) -> io::Result<()> {
+        let target = &mut self.target;
+        remove_tree(&target.path.join(&self.name))?;
+        target.restore_attributes(root, self.root_mode)?;
         sync(&target.directory)?;
         target.uncommitted.clear();
         target.is_temporary = false;
@@ -190,13 +202,14 @@ impl Target {
         Ok(self.directory.metadata()?.permissions().mode() as u16 | STICKY_BIT)
     }
 
-    /// The target keeps its attributes if the archive has none for it, or if another user owns it.
+    /// The target keeps its attributes if the archive has none for it, if another user owns it, or if
+    /// its file system has no modes.
     fn restore_attributes(&self, root: &Row, allowed_mode: u16) -> io::Result<()> {
         if root.is_implicit {
             return Ok(());
         }
         match restore_attributes(&self.directory, root, allowed_mode) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            Err(error) if concerns_one_entry(&error) => Ok(()),
             result => result,
         }
     }
@@ -226,6 +239,22 @@ pub(super) fn unwritable<E: Into<io::Error>>(path: &Path) -> impl FnOnce(E) -> E
         path: path.to_owned(),
         error: error.into(),
     }
+}
+
+/// Whether other entries may succeed: the disk is neither full nor failing, and the extraction was not
+/// cancelled.
+pub(super) fn concerns_one_entry(error: &io::Error) -> bool {
+    let of_the_disk = [
+        Errno::NOSPC,
+        Errno::DQUOT,
+        Errno::IO,
+        Errno::ROFS,
+        Errno::NODEV,
+        Errno::NXIO,
+        Errno::NOTCONN,
+        Errno::STALE,
+    ];
+    Errno::from_io_error(error).is_some_and(|errno| !of_the_disk.contains(&errno))
 }
 
 /// A name that is the same in every attempt. No child has this name, because it would have to

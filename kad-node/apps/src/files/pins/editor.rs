@@ -193,12 +193,22 @@ impl<'a> Editor<'a> {
                 }
                 continue;
             };
-            for ids in ids.chunks(MAX_REMOVED) {
-                let payload = RemovalPayload {
-                    remove: ids.to_vec(),
-                };
-                self.append(&author, Collection::Removals, &payload)?;
-            }
+            self.remove_ids(&author, &ids)?;
+        }
+        Ok(())
+    }
+
+    /// Removes additions of the member in whose name `author` signs.
+    pub(super) fn remove_ids(
+        &mut self,
+        author: &Author,
+        ids: &[AdditionId],
+    ) -> Result<(), EditError> {
+        for ids in ids.chunks(MAX_REMOVED) {
+            let payload = RemovalPayload {
+                remove: ids.to_vec(),
+            };
+            self.append(author, Collection::Removals, &payload)?;
         }
         Ok(())
     }

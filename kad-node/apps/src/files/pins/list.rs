@@ -167,7 +167,8 @@ impl Pins<'_> {
     }
 
     /// Like [`list`](Self::list), for the removed pins that can still be [restored](Self::restore). A
-    /// page has all removed pins of each of its files, so it can exceed `limit`.
+    /// page has all removed pins of each of its files, so it can exceed `limit`. A member asks the other
+    /// members, and leaves out the files that they no longer have. So a page before the last can be empty.
     ///
     /// # Errors
     /// [`NodeError::Store`].
@@ -184,6 +185,7 @@ impl Pins<'_> {
         let (removals, last) = self
             .removals(filter, after, limit.clamp(1, MAX_PAGE))
             .await?;
+        let removals = Box::pin(self.without_deleted(removals)).await?;
         let describe = |removal| describe_removal(self.node, removal);
         Ok(PinPage {
             pins: removals.into_iter().map(describe).collect(),

@@ -14,7 +14,7 @@ use super::secrets::check_secret;
 use super::{PinError, Pins, Queue, Unpinned, is_too_large};
 use crate::AppNode;
 use crate::files::tables::additions::FOLLOWED;
-use crate::files::tables::{FILES, PinRow, names as table};
+use crate::files::tables::{FILES, PinRow, REPLICATED, names as table, set_replicated};
 use crate::files::{Name, Progress, PutFileOptions, StoredFile};
 use crate::members::shared_set::Collection;
 use crate::members::{NameOrId, ResolveError};
@@ -147,8 +147,8 @@ impl<'a> Names<'a> {
         check_secret(node, &name, options.secret.as_ref()).await?;
         let secret = options.secret.clone();
         let put = options.put;
-        let tag = Some(table::tag(&name));
-        let mut upload = pins.upload(tag, reader, options, progress).await?;
+        let tag = table::tag(&name);
+        let mut upload = pins.upload(Some(tag), reader, options, progress).await?;
 
         let guard = node.files_state().naming.lock().await;
         // Another put may have changed the name during the upload.
@@ -159,7 +159,14 @@ impl<'a> Names<'a> {
         let version = self.next_version(name, upload.stored.key).await?;
         let pin = PinRow::version(&version.name, version.version, node.now());
         let mark = self.mark_unpublished(&version.name);
-        let entries = pins.pin_upload(&mut upload, pin, mark).await?;
+        let replicated = upload.stored.replicas.is_complete().then_some(version.key);
+        let pinned = pins.pin_upload(&mut upload, pin, move |editor| {
+            if replicated.is_some() {
+                editor.meta(|meta| set_replicated(meta, tag, replicated))?;
+            }
+            mark(editor)
+        });
+        let entries = pinned.await?;
         let written = self.write_record(&version, put).await;
         written.map_err(|source| PinError::Unconfirmed {
             file: Box::new(upload.stored.reference()),
@@ -201,9 +208,10 @@ impl<'a> Names<'a> {
     /// `keep - 1` of them. Returns the unpinned versions, the newest first. They can be
     /// [restored](Pins::restore).
     ///
-    /// Call it only for a version that has all its content and [all its
-    /// replicas](kad_dht::ReplicaCount::is_complete), or the loss of one machine may leave no good
-    /// version.
+    /// The latest version that this node has [put](Self::put) with [all its
+    /// replicas](kad_dht::ReplicaCount::is_complete) stays too, or the oldest version if there is no such
+    /// version. Otherwise the loss of one machine could leave no good version. Call it only for a
+    /// version that has all its content.
     ///
     /// # Errors
     /// [`PinError::Keep`], [`PinError::NotOwner`], [`PinError::NotPinned`] if `newest` is not a
@@ -223,7 +231,23 @@ impl<'a> Names<'a> {
         let versions = self.versions(&name).await?;
         let position = versions.iter().position(|(file, _)| *file == newest);
         let kept = position.ok_or(PinError::NotPinned)? + usize::from(keep);
-        let older = Vec::from_iter(versions.into_iter().skip(kept));
+
+        let tag = table::tag(&name);
+        let rows = self
+            .pins
+            .node
+            .internals()
+            .read_meta(move |meta| REPLICATED.list_all(meta, &[tag]));
+        let rows = rows.await?;
+        let replicated = versions
+            .iter()
+            .find(|(file, _)| rows.contains(&([tag, *file], ())));
+        let safest = replicated
+            .or_else(|| versions.last())
+            .map(|(file, _)| *file);
+
+        let older = versions.into_iter().skip(kept);
+        let older = Vec::from_iter(older.filter(|(file, _)| Some(*file) != safest));
         let dropped = older
             .iter()
             .map(|(file, pin)| version_of(&name, *file, pin));

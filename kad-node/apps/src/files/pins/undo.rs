@@ -3,22 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use kad_core::{Key, Keypair, UnixTime};
 use kad_dht::NodeError;
+use kad_dht::unstable::{Check, HolderCounter};
 use kad_store::{Meta, Store, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::{Pin, PinError, PinFilter, PinState, Pins, Queue, list, pinner};
-use crate::files::tables::leases::Ending;
+use crate::files::tables::leases::{Ending, RECORDS};
 use crate::files::tables::removals::{self, Addition, Removal};
-use crate::files::tables::{PAGE_SIZE, PinRow, additions};
+use crate::files::tables::{ASIDE, PAGE_SIZE, PinRow, additions};
 use crate::files::{Name, Progress};
+use crate::members::shared_set::entry::Author;
+use crate::members::shared_set::purge;
 use crate::members::{MemberName, NameOrId};
 
 /// The longest wait for the holders of restored files to serve them again, and the pause between two
 /// checks. A holder needs a further round for each level of index nodes that it lacks.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTORE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Removed files whose holders are asked at a time.
+const PARALLEL_CHECKS: usize = 16;
 
 /// Pins that are added in one commit.
 const PINS_PER_COMMIT: usize = 256;
@@ -92,6 +99,54 @@ impl Pins<'_> {
         Ok(restored)
     }
 
+    /// Leaves out the removals of files that cannot be restored. The members may have collected their
+    /// garbage or left, and repair does not spread a removed file.
+    pub(super) async fn without_deleted(
+        self,
+        mut removals: Vec<Removal>,
+    ) -> Result<Vec<Removal>, NodeError> {
+        let node = self.node;
+        // A member that does not answer may have any chunk.
+        if !node.is_member()
+            || removals.is_empty()
+            || node.members().is_isolated()
+            || node.internals().count_unreachable().await? > 0
+        {
+            return Ok(removals);
+        }
+
+        let counter = &HolderCounter::new(node, Check::Undeleted, 1);
+        let files = BTreeSet::from_iter(removals.iter().map(|removal| removal.addition.file));
+        let check =
+            |file| async move { Ok::<_, NodeError>((file, self.is_deleted(file, counter).await?)) };
+        let checks = stream::iter(files)
+            .map(check)
+            .buffer_unordered(PARALLEL_CHECKS);
+        let is_deleted: BTreeMap<Key, bool> = checks.try_collect().await?;
+        removals.retain(|removal| !is_deleted[&removal.addition.file]);
+        Ok(removals)
+    }
+
+    /// Whether no member has the root of a file, or one of a sample of its chunks. The keys are
+    /// hashes, so the first keys of the lease are a random sample.
+    async fn is_deleted(self, file: Key, counter: &HolderCounter<'_>) -> Result<bool, NodeError> {
+        let rows = self
+            .node
+            .internals()
+            .read_meta(move |meta| match ASIDE.get(meta, [file])? {
+                Some(row) => {
+                    RECORDS.list(meta, &[row.lease], None, Check::Undeleted.max_keys() - 1)
+                }
+                None => Ok(Vec::new()),
+            });
+        let mut keys = BTreeSet::from([file]);
+        keys.extend(rows.await?.into_iter().map(|([_, key], ())| key));
+
+        let keys = Vec::from_iter(keys);
+        let counts = counter.count(&keys).await?;
+        Ok(counts.iter().any(|count| count.holders + count.failed == 0))
+    }
+
     /// The removed additions that [`restore`](Self::restore) adds again; at least one.
     async fn restorable(self, filter: PinFilter) -> Result<Vec<Addition>, PinError> {
         let is_explicit = matches!(filter, PinFilter::Key(_)) || self.authority.is_some();
@@ -118,6 +173,7 @@ impl Pins<'_> {
     /// Additions and removals count from their arrival at this node, so the thief's clock has no
     /// effect. The versions of that time become newer than any version of the thief. With
     /// `removes_later`, the pins that the revoked key has added since are removed, and can be restored.
+    /// All members then delete the entries of that key, which frees their space.
     /// A further call corrects a time that was too early or too late.
     ///
     /// The handle needs the [authority](Self::authority). Only removals within the
@@ -139,7 +195,7 @@ impl Pins<'_> {
     ) -> Result<Recovered, PinError> {
         let node = self.node;
         self.refresh().await?;
-        if !node.members().was_revoked(member) {
+        if node.members().revoked_keys(member).is_empty() {
             return Err(PinError::NotRevoked(member.clone()));
         }
         let Some(authority) = self.authority.map(Keypair::node_id) else {
@@ -177,6 +233,7 @@ impl Pins<'_> {
                 .iter()
                 .all(|pin| self.is_by_revoked_key(pin) || is_by_authority(pin))
             {
+                pins.sort_by_key(is_by_authority);
                 later.extend(pins.pop().map(|pin| (file, pin)));
             }
         }
@@ -200,9 +257,46 @@ impl Pins<'_> {
             is_beyond_undo_period: time + node.files_state().undo_period < node.now(),
         };
         if removes_later {
+            // A member that is cut off would purge the pins that only the other members know.
+            if node.shared().is_current() {
+                later.retain(|(_, pin)| is_by_authority(pin));
+                Box::pin(self.purge_revoked_keys(member)).await?;
+            }
             self.remove_all(later).await?;
         }
         Ok(recovered)
+    }
+
+    /// Deletes the entries of the revoked keys of a member on all members. The pins that should stay
+    /// must have been signed again.
+    async fn purge_revoked_keys(self, member: &MemberName) -> Result<(), PinError> {
+        let Some(authority) = self.authority else {
+            return Err(PinError::OtherOwner(member.clone()));
+        };
+        let node = self.node;
+        let keys = node.members().revoked_keys(member);
+
+        // The additions of other keys that these keys have removed must stay removed.
+        let reader = node.internals().reader().clone();
+        let removers = keys.clone();
+        let find = move || additions::of_others_removed_by(&reader, &removers);
+        let ids = node
+            .internals()
+            .environment()
+            .blocking(find)
+            .await?
+            .map_err(NodeError::from)?;
+        let author = Author::of_authority(authority, member.clone(), node.rules());
+        for page in ids.chunks(PINS_PER_COMMIT) {
+            let page = page.to_vec();
+            let author = author.clone();
+            self.edit_and_share(Queue::Removals, move |editor| {
+                editor.remove_ids(&author, &page)
+            })
+            .await?;
+        }
+
+        Ok(purge::announce(node, &author, &keys).await?)
     }
 
     /// If a pin is the current version of its name, gives the newest version of that name in `pins` a
@@ -245,8 +339,9 @@ impl Pins<'_> {
     /// pins, whose undo period ends. Other nodes keep their replicas.
     ///
     /// Among members, that includes the chunks of a file that was stored less than 24 hours ago,
-    /// although their TTL has not ended. In other networks, a chunk that was stored with peers
-    /// stays until its TTL ends.
+    /// although their TTL has not ended. These chunks stay until then while any member's put with a TTL
+    /// may have the same chunks, and if no quorum rules that out. In other networks, a chunk that was
+    /// stored with peers always stays until its TTL ends.
     ///
     /// # Errors
     /// [`PinError::MayLackPins`] unless `is_forced`; nothing was deleted. [`PinError::Node`] if the
@@ -276,7 +371,7 @@ impl Pins<'_> {
         }
 
         // Outside a network of members, a TTL is a promise to the peer that has sent the record.
-        let ending = if node.is_member() {
+        let ending = if node.is_member() && !Box::pin(node.files().may_have_running_ttl()).await {
             Ending::Early
         } else {
             Ending::Removed

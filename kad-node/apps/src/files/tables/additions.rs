@@ -8,8 +8,9 @@
 //! Among members, additions and removals are entries of the shared set, and the id of an addition is
 //! the key of its entry. Other nodes change their tables directly.
 
-use kad_core::{Key, NodeId};
-use kad_store::{Meta, StoreError};
+use kad_core::record::Slot;
+use kad_core::{Key, Kind, NodeId};
+use kad_store::{Meta, Reader, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::removals::{self, Addition};
@@ -109,6 +110,60 @@ pub(crate) fn apply(
     let mut files = remove_of(meta, entry, &payload.replaces)?;
     files.push(payload.file);
     Ok(Some(files))
+}
+
+/// Takes back the entry `id` of a purged key, and returns the file whose pins have changed. Its
+/// addition can be restored like a removed addition.
+pub(crate) fn withdraw(
+    meta: &mut Meta<'_>,
+    id: Key,
+    entry: &SignedEntry<'_>,
+) -> Result<Option<Key>, StoreError> {
+    let removed = if entry.collection == Some(Collection::Removals) {
+        serde_json::from_slice(entry.payload).map(|payload: RemovalPayload| payload.remove)
+    } else {
+        serde_json::from_slice(entry.payload).map(|payload: AdditionPayload| payload.replaces)
+    };
+    let owner = owner_key(Some(&entry.owner().clone().into()));
+    for AdditionId(removed) in removed.unwrap_or_default() {
+        let remover = REMOVED.get(meta, [removed, owner])?;
+        if remover.is_some_and(|Remover(remover)| remover == entry.author()) {
+            REMOVED.remove(meta, [removed, owner]);
+        }
+    }
+    remove(meta, AdditionId(id), Some(entry.author()))
+}
+
+/// The stored additions that one of these keys has removed, and that another key of the same owner
+/// has signed. Blocks, and reads all removals.
+pub(crate) fn of_others_removed_by(
+    reader: &Reader,
+    keys: &[NodeId],
+) -> Result<Vec<AdditionId>, StoreError> {
+    let mut found = Vec::new();
+    let mut after = None;
+    loop {
+        let page = reader.read_meta(|meta| REMOVED.list(meta, &[], after, PAGE_SIZE))?;
+        after = page.get(PAGE_SIZE - 1).map(|(last, _)| *last);
+        for ([id, owner], _) in page
+            .into_iter()
+            .filter(|(_, Remover(key))| keys.contains(key))
+        {
+            let stored = reader.get(&Slot::new(id, Kind::Immutable))?;
+            let entry = stored
+                .as_ref()
+                .and_then(|stored| SignedEntry::parse(stored.raw.value()));
+            if let Some(entry) = entry
+                && !keys.contains(&entry.author())
+                && owner_key(Some(&entry.owner().clone().into())) == owner
+            {
+                found.push(AdditionId(id));
+            }
+        }
+        if after.is_none() {
+            return Ok(found);
+        }
+    }
 }
 
 /// The owner of a name is that of its entry, and only a version has a number.
@@ -290,6 +345,7 @@ fn update_pin(meta: &mut Meta<'_>, key: Key, pin: &PinRow) -> Result<(), StoreEr
     super::remove(meta, key, pin);
     if matches!(pin.reason, Reason::Name(_)) && !PINS.has_any(meta, pin.tag())? {
         FOLLOWED.remove(meta, [pin.tag()]);
+        super::set_replicated(meta, pin.tag(), None)?;
     }
     if PINS_BY_KEY.has_any(meta, key)? {
         return Ok(());

@@ -21,15 +21,17 @@ pub(crate) enum Collection {
     Services = 2,
     Additions = 3,
     Removals = 4,
+    Purges = 5,
 }
 
 impl Collection {
-    pub(crate) const EACH: [Self; 5] = [
+    pub(crate) const EACH: [Self; 6] = [
         Self::Certificates,
         Self::Revocations,
         Self::Services,
         Self::Additions,
         Self::Removals,
+        Self::Purges,
     ];
 
     /// `None` for a collection of a later release.

@@ -4,9 +4,11 @@
 //! refuse an entry that its author has accepted.
 
 use kad_core::NodeId;
+use kad_core::routing::ID_BYTES;
 use kad_store::{Meta, StoreError};
 
 use super::entry::Collection;
+use crate::members::membership::MAX_MEMBERS;
 
 /// The pins that one key of a member can add in its lifetime, each version of a name included.
 pub const MAX_PINS_PER_KEY: u64 = 250_000;
@@ -21,6 +23,7 @@ const fn limits(collection: Option<Collection>) -> (u64, usize) {
         Some(Collection::Certificates | Collection::Revocations) => (16, 512),
         Some(Collection::Services) => (10_000, 128),
         Some(Collection::Additions | Collection::Removals) => (MAX_PINS_PER_KEY, 2560),
+        Some(Collection::Purges) => (MAX_MEMBERS as u64, ID_BYTES),
         None => (10_000, 2560),
     }
 }
@@ -37,6 +40,18 @@ pub(crate) fn has_space(
     collection: Option<Collection>,
 ) -> Result<bool, StoreError> {
     Ok(count(meta, &row(author, collection))? < limits(collection).0)
+}
+
+/// Like [`has_space`], for a revoked key. A thief may have filled its quota with different entries at
+/// each of these members, whose sets can become equal only if each takes all entries.
+pub(super) fn has_space_after_revocation(
+    meta: &Meta<'_>,
+    author: NodeId,
+    collection: Option<Collection>,
+    members: usize,
+) -> Result<bool, StoreError> {
+    let limit = limits(collection).0.saturating_mul(members as u64);
+    Ok(count(meta, &row(author, collection))? < limit)
 }
 
 /// Counts a new entry.

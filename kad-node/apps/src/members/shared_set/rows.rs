@@ -14,7 +14,7 @@ use kad_store::{Meta, Store, StoreError};
 use tokio::sync::watch;
 
 use super::entry::{Collection, SignedEntry, revocation_in};
-use super::quota;
+use super::{purge, quota};
 use crate::members::join_file::JoinFile;
 use crate::members::membership::Membership;
 use crate::members::pin_list::PinList;
@@ -73,7 +73,7 @@ impl SharedRows {
     }
 
     /// Verifies an entry, and derives its rows. Returns false, and changes nothing, if the entry is
-    /// invalid, or if its author has too many entries.
+    /// invalid, or if its author is purged or has too many entries.
     ///
     /// An entry that this program cannot read is stored and passed on, and waits for
     /// [`apply_unread`](Self::apply_unread) of a later start.
@@ -104,7 +104,10 @@ impl SharedRows {
             return Ok(false);
         };
         store.update_meta(|meta| {
-            if !self.is_within_quota(meta, &entry)? {
+            if !purge::admits(meta, &entry)? {
+                return Ok(false);
+            }
+            if !self.is_within_quota(meta, &entry, membership)? {
                 tracing::debug!(member = %entry.certificate.name(), "entry limit reached: an entry of the shared set was refused");
                 return Ok(false);
             }
@@ -125,8 +128,15 @@ impl SharedRows {
         &self,
         meta: &Meta<'_>,
         entry: &SignedEntry<'_>,
+        membership: &Membership,
     ) -> Result<bool, StoreError> {
         if quota::has_space(meta, entry.author(), entry.collection)? {
+            return Ok(true);
+        }
+        let members = membership.certificates().len();
+        if membership.revocation(entry.author()).is_some()
+            && quota::has_space_after_revocation(meta, entry.author(), entry.collection, members)?
+        {
             return Ok(true);
         }
         if entry.collection != Some(Collection::Removals) {
@@ -162,6 +172,25 @@ impl SharedRows {
         }
     }
 
+    /// Removes the rows that were derived from an entry.
+    pub(super) fn remove_rows(
+        &self,
+        meta: &mut Meta<'_>,
+        key: Key,
+        entry: &SignedEntry<'_>,
+    ) -> Result<(), StoreError> {
+        meta.remove([UNREAD, &key.to_bytes()].concat());
+        let Some(collection) = entry.collection else {
+            return Ok(());
+        };
+        self.is_unreported[collection as usize].store(true, Ordering::Relaxed);
+        if matches!(collection, Collection::Additions | Collection::Removals) {
+            return self.pins.withdraw(meta, key, entry);
+        }
+        meta.remove([&prefix(collection)[..], &key.to_bytes()].concat());
+        Ok(())
+    }
+
     /// Derives the rows of a verified entry. Returns whether this program can read the entry.
     fn derive_rows(&self, meta: &mut Meta<'_>, key: Key, value: &[u8]) -> Result<bool, StoreError> {
         let entry = SignedEntry::parse(value);
@@ -173,6 +202,10 @@ impl SharedRows {
             return Ok(false);
         };
         self.is_unreported[collection as usize].store(true, Ordering::Relaxed);
+        if let (Collection::Purges, Some(entry)) = (collection, &entry) {
+            purge::begin(meta, entry);
+            return Ok(true);
+        }
         if !matches!(collection, Collection::Additions | Collection::Removals) {
             let row = [&prefix(collection)[..], &key.to_bytes()].concat();
             meta.insert(row, value.to_vec());
@@ -211,7 +244,7 @@ pub(super) fn first_arrival(meta: &Meta<'_>) -> Result<Option<kad_core::UnixTime
 pub(in crate::members) fn remove_all(store: &mut Store) -> Result<(), StoreError> {
     let prefixes = Collection::EACH.map(prefix);
     let prefixes = prefixes.iter().map(Vec::as_slice);
-    for prefix in prefixes.chain([UNREAD, FIRST_ARRIVAL, quota::PREFIX]) {
+    for prefix in prefixes.chain([UNREAD, FIRST_ARRIVAL, quota::PREFIX, purge::PREFIX]) {
         let mut is_done = false;
         while !is_done {
             is_done = store.update_meta(|meta| {

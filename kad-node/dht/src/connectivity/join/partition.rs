@@ -13,10 +13,8 @@ use kad_core::{Command, Contact, ErrorChain, NodeId, outcome};
 use kad_net::Transport;
 use kad_net::quic::NodeAddress;
 
+use super::BootstrapNodes;
 use crate::engine::handle::WeakDriverHandle;
-use crate::environment::Environment;
-use crate::peer::{Peer, identify};
-use crate::transport::NodeTransport;
 
 /// The interval in which a joined node may ask a bootstrap node; the whole network sends one
 /// request in it on average.
@@ -24,20 +22,22 @@ pub(super) const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Asks a random bootstrap node with the probability above, and joins through it if it belongs to
 /// another partition.
-pub(super) async fn check_for_partition(
-    transport: &NodeTransport,
-    engine: &WeakDriverHandle,
-    environment: &Environment,
-    peers: &[Peer],
-) {
+pub(super) async fn check_for_partition(nodes: &BootstrapNodes) {
+    let BootstrapNodes {
+        transport,
+        engine,
+        environment,
+        ..
+    } = nodes;
     let size = engine.network_size().await.unwrap_or_default();
     if environment.random_below(size) != Some(0) {
         return;
     }
-    let Some(index) = environment.random_below(peers.len() as u64) else {
+    let targets = nodes.targets().await;
+    let Some(index) = environment.random_below(targets.len() as u64) else {
         return;
     };
-    match identify(transport, &peers[index as usize]).await {
+    match nodes.identify(targets[index as usize]).await {
         Ok(contact) => merge_partitions(engine, transport.local().id, contact).await,
         Err(error) => {
             tracing::debug!(error = %ErrorChain(&error), "a bootstrap node does not answer");

@@ -4,8 +4,10 @@ use kad_net::memory::{Conditions, Network};
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::Peer;
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::DriverHandle;
+use crate::environment::Environment;
 use crate::transport::admitting_all;
 
 /// A joiner whose queries the test answers. Uses virtual time.
@@ -17,6 +19,21 @@ struct Fixture {
     reachability: watch::Sender<Reachability>,
     state: watch::Receiver<JoinState>,
     _network: Network,
+}
+
+fn bootstrap_nodes(
+    transport: impl Transport,
+    peers: Vec<Peer>,
+    engine: &DriverHandle,
+) -> BootstrapNodes {
+    BootstrapNodes {
+        peers,
+        transport: admitting_all(transport),
+        engine: engine.downgrade(),
+        environment: Environment::default(),
+        ids: None,
+        cluster_check: None,
+    }
 }
 
 fn fixture(remembers_contact: bool, uses_mdns: bool) -> Fixture {
@@ -44,14 +61,13 @@ fn fixture_in(
     let (network_changes, change_receiver) = watch::channel(());
     let (sender, state) = watch::channel(JoinState::Joining);
     let recent_contacts = remembers_contact.then_some(contact);
+    let bootstrap = Arc::new(bootstrap_nodes(transport, peers, &engine));
     let joiner = Joiner {
         adopts_network_kind: false,
-        bootstrap_ids: None,
         needs_peers: Arc::default(),
-        environment: Environment::default(),
-        transport: admitting_all(transport),
+        transport: bootstrap.transport.clone(),
         engine: engine.downgrade(),
-        peers,
+        bootstrap,
         uses_mdns,
         table_state: table_states,
         reachability: Some(reachability.subscribe()),
@@ -139,27 +155,14 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
     network.partition([silent.local().address]);
     let peers = [&silent, &other].map(|peer| Peer::from(peer.local().address));
     let fixture = fixture(false, false);
-    let joiner = Joiner {
-        adopts_network_kind: false,
-        bootstrap_ids: None,
-        needs_peers: Arc::default(),
-        environment: Environment::default(),
-        transport: admitting_all(own),
-        engine: fixture._engine.downgrade(),
-        peers: Vec::new(),
-        uses_mdns: false,
-        table_state: fixture.table_state.subscribe(),
-        reachability: None,
-        recent_contacts: RecentContacts::new(Vec::new()),
-        state: watch::channel(JoinState::Joining).0,
-        bootstrap_failed: None,
-    };
+    let nodes = bootstrap_nodes(own, peers.into(), &fixture._engine);
     let began = Instant::now();
-    let (contacts, tried) = joiner.dial(&peers, 1, false, &mut Vec::new()).await;
-    let ids: Vec<_> = contacts.iter().map(|contact| contact.id).collect();
-    assert_eq!((ids, tried), (vec![other.local().id], 2));
+    let mut round = nodes.round();
+    round.dial(1, false).await;
+    let ids = Vec::from_iter(round.contacts.iter().map(|contact| contact.id));
+    assert_eq!(ids, [other.local().id]);
     assert!(
-        began.elapsed() < MAX_GRACE_PERIOD * 3,
+        began.elapsed() < Duration::from_secs(3),
         "{:?}",
         began.elapsed()
     );

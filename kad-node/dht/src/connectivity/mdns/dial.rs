@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::local_peers::LocalPeer;
 use crate::engine::handle::WeakDriverHandle;
-use crate::engine::join_state::TableState;
+use crate::engine::join_state::{RecentContacts, TableState};
 use crate::peer::identify_at;
 use crate::transport::NodeTransport;
 
@@ -21,10 +21,17 @@ pub(crate) struct Dialer {
     pub(crate) transport: Arc<NodeTransport>,
     pub(crate) engine: WeakDriverHandle,
     pub(crate) table_state: watch::Receiver<TableState>,
+    /// If this is set, unknown ids are not dialled.
+    pub(crate) only_known: Option<RecentContacts>,
 }
 
 impl Dial for Dialer {
     async fn dial(&self, peer: LocalPeer) -> bool {
+        if let Some(recent) = &self.only_known
+            && !self.engine.has_met(peer.id, recent).await
+        {
+            return false;
+        }
         let Some(address) = NodeAddress::new(&peer.addresses) else {
             return false;
         };
@@ -65,6 +72,7 @@ mod tests {
             transport: crate::transport::admitting_all(join(4)),
             engine: own.for_tasks().0,
             table_state,
+            only_known: None,
         };
         let dial = async |n, id| {
             dialer

@@ -15,7 +15,7 @@ use kad_net::quic::NodeAddress;
 use kad_net::{Reply as _, Transport};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::{Completion, Driver, PendingReply};
 use crate::engine::join_state::TableState;
@@ -23,9 +23,6 @@ use crate::peer::identify_at;
 
 /// The minimum interval between dials to addresses that peers have for this node's id.
 const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The time limit for a PING outside of the state machine.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Driver {
     pub(super) fn drain(&mut self, now: Now) {
@@ -248,30 +245,11 @@ impl Driver {
                 tracing::debug!(%id, "contact removed");
                 self.guards.remove(&id);
             }
-            Event::StoringNodeReplaced(ref old) => self.greet_successor(old.clone()),
             Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),
             _ => {}
         }
         // There may be no receivers.
         let _ = self.parts.events.send(event);
-    }
-
-    /// Pings the node that answers at the address of a former storing node, so that the two nodes
-    /// learn of each other.
-    fn greet_successor(&self, old: Contact<NodeAddress>) {
-        tracing::info!(id = %old.id, address = %old.address, "another node answers in place of a storing node");
-        let rpc = self.parts.rpc.clone();
-        let client_mode = self.parts.machine.is_client();
-        tokio::spawn(async move {
-            if let Ok(successor) = identify_at(&*rpc.transport, &old.address).await {
-                // A successor that does not answer has to join by itself.
-                let _ = timeout(
-                    GREETING_TIMEOUT,
-                    rpc.request(&successor, client_mode, &Request::Ping, &|_| ()),
-                )
-                .await;
-            }
-        });
     }
 
     /// Dials an address that a peer has for this node's id. The transport detects whether another

@@ -9,7 +9,11 @@ impl Driver {
     /// A ban or a verdict may have lowered the access of any peer.
     pub(super) fn exclude_peers(&mut self) {
         let machine = &self.parts.machine;
-        let contacts = machine.table().contacts().map(|entry| entry.contact);
+        let contacts = machine
+            .table()
+            .contacts()
+            .chain(machine.table().surplus())
+            .map(|entry| entry.contact);
         let storing_nodes = machine.storing_nodes().iter().map(|node| &node.contact);
         let excluded = contacts
             .chain(storing_nodes)

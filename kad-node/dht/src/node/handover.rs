@@ -1,0 +1,152 @@
+//! Hands the records of a temporary node over while it stops.
+//!
+//! Unlike a [leaving](super::Cluster::leave) node, this node cannot stay, and most of its peers may
+//! be stopping too. So it first becomes a client: stopping nodes then drop each other from their
+//! routing tables, and find only the nodes that stay. A peer that begins to stop later passes the
+//! records on again.
+
+use std::collections::HashSet;
+use std::future::pending;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use kad_core::protocol::Space;
+use kad_core::{Command, Input};
+use tokio::time::{sleep, timeout};
+
+use super::Node;
+use crate::NodeError;
+use crate::engine::handle::contacts_of;
+
+/// The time limit of a handover. Docker kills a process 10 s after SIGTERM.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The pause after a repair that has left records behind, as a peer may have been busy.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Such repairs in a row, without a sent replica, after which the handover ends.
+const IDLE_ATTEMPTS: u32 = 3;
+
+/// The result of the handover in a [shutdown](Node::shutdown).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Handover {
+    /// The replicas that were sent to other nodes.
+    pub sent: u64,
+    /// The records that no remaining node was found to hold. `None` if the time ran out, or the store
+    /// failed, before all records were counted.
+    pub lost: Option<u64>,
+}
+
+impl Node {
+    /// `None` if there is nothing to do, or the node has stopped. Boxed, so that the callers of
+    /// `shutdown` do not compile it again.
+    pub(super) fn hand_over(&self) -> BoxFuture<'_, Option<Handover>> {
+        Box::pin(async move {
+            // The peers would forget the other process with this key.
+            if !self.inner.is_temporary
+                || !self.is_storing()
+                || self.diagnostics().has_duplicate_key()
+            {
+                return None;
+            }
+            self.hand_over_in_time().await.ok()
+        })
+    }
+
+    async fn hand_over_in_time(&self) -> Result<Handover, NodeError> {
+        let engine = &self.inner.engine;
+        let before = engine.inspect(|machine| machine.stats()).await?;
+        engine.feed(Input::SetLeaving { is_leaving: true }).await?;
+        engine.feed(Input::SetMode { client_mode: true }).await?;
+
+        let mut lost = None;
+        let notifying = async {
+            self.notify_contacts().await?;
+            pending().await
+        };
+        let sending = async {
+            tokio::select! {
+                biased;
+                result = notifying => result,
+                result = self.send_records(&mut lost) => result,
+            }
+        };
+        // Without a count, `lost` shows any failure.
+        let _ = timeout(HANDOVER_TIMEOUT, sending).await;
+
+        match lost {
+            Some(0) => {}
+            // A node that has always been alone is expected to lose its records.
+            _ if before.contacts_added == 0 => {}
+            Some(records) => {
+                tracing::warn!(records, "records are lost, as no other node has taken them");
+            }
+            None => tracing::warn!("the handover has not ended in time, so records may be lost"),
+        }
+        let after = engine.inspect(|machine| machine.stats()).await?;
+        let sent = after.records_pushed.saturating_sub(before.records_pushed);
+        Ok(Handover { sent, lost })
+    }
+
+    /// Lets all contacts stop counting this node. The answers show which contacts stop too.
+    async fn notify_contacts(&self) -> Result<(), NodeError> {
+        let engine = &self.inner.engine;
+        let id = self.id();
+        let notify = async |contact| {
+            if self.network_kind().is_trusted() {
+                engine
+                    .ask::<Space>(Command::Forget { contact, id })
+                    .await
+                    .is_ok()
+            } else {
+                self.ping(contact).await.is_ok()
+            }
+        };
+
+        // Replacements take the slots of the contacts that stop, so each answer may bring a contact.
+        let mut notified = HashSet::new();
+        let mut requests = FuturesUnordered::new();
+        loop {
+            let contacts = engine.inspect(contacts_of).await?.into_iter();
+            requests.extend(
+                contacts
+                    .filter(|contact| notified.insert(contact.id))
+                    .map(&notify),
+            );
+            if requests.next().await.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Repairs until a repair has nothing to send, as each repair may meet further nodes. Keeps the
+    /// latest count in `lost`.
+    async fn send_records(&self, lost: &mut Option<u64>) -> Result<(), NodeError> {
+        // An empty write returns once the records that this node has accepted are visible.
+        self.inner.storage.remove(Vec::new()).await?;
+
+        let mut idle_attempts = 0;
+        while idle_attempts < IDLE_ATTEMPTS {
+            let repaired = self.repair().await?;
+            let census = repaired.census.filter(|_| repaired.is_complete);
+            *lost = census.map(|census| census.only_here).or(*lost);
+
+            let engine = &self.inner.engine;
+            let is_alone = engine
+                .inspect(|machine| machine.table().is_empty() && !machine.is_cut_off())
+                .await?;
+            match census {
+                Some(census) if census.sent > 0 => idle_attempts = 0,
+                Some(census) if census.under_replicated == 0 || is_alone => break,
+                _ => {
+                    idle_attempts += 1;
+                    sleep(RETRY_DELAY * idle_attempts.pow(2)).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,406 @@
+//! Deployments that grow, shrink, move, and share addresses or subnets.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kad_node::diagnostics::{HealthState, NotReady};
+use kad_node::testing::{self, Network};
+use kad_node::{Builder, ModePolicy, NetworkKind, Node};
+use kad_store::MemoryBackend;
+use parking_lot::Mutex;
+
+use super::permanence::cluster;
+use super::quorums::start;
+use crate::support::{DAY, MINUTE, eventually, has_contact, keypair, pass, replicas, value_of};
+
+const KINDS: [NetworkKind; 3] = [
+    NetworkKind::Cluster,
+    NetworkKind::Private,
+    NetworkKind::Open,
+];
+
+const LATENCY: Duration = Duration::from_millis(50);
+
+fn address(host: u8) -> SocketAddr {
+    ([10, 1, 0, host], 4000).into()
+}
+
+/// A node with a key and a store that outlast a change of its address.
+fn machine(number: u8, kind: NetworkKind) -> Builder {
+    Node::builder()
+        .network_kind(kind)
+        .keypair(keypair(number.into()))
+        .store(Arc::new(MemoryBackend::default()))
+}
+
+async fn spawn_at(network: &Network, host: u8, builder: Builder) -> Node {
+    network.spawn_at(address(host), builder).await.unwrap()
+}
+
+/// Three nodes at consecutive addresses. The first node is the bootstrap node.
+async fn three(network: &Network, first: u8, kind: NetworkKind) -> Vec<(Node, Builder)> {
+    let mut nodes = Vec::new();
+    for host in first..first + 3 {
+        let builder = machine(host, kind);
+        let node = spawn_at(network, host, builder.clone().bootstrap(address(first))).await;
+        nodes.push((node, builder));
+    }
+    network.sleep(MINUTE).await;
+    nodes
+}
+
+async fn is_ready(node: &Node) -> bool {
+    node.diagnostics().ready().await.is_ok()
+}
+
+#[test]
+fn sixty_temporary_servers_that_stop_together_hand_all_pairs_over() {
+    for kind in KINDS {
+        testing::run(1, async |network| {
+            let builder = Node::builder().network_kind(kind);
+            let lasting = start(&network, 3, builder.clone()).await;
+            let workers = start(&network, 60, builder.temporary(true)).await;
+            for (number, worker) in workers.iter().enumerate() {
+                worker.put(number.to_string(), "v").ttl(DAY).await.unwrap();
+            }
+
+            // The signals arrive within a second, so some workers first pass records to each other.
+            let stop = async |(worker, number): (&Node, u32)| {
+                network.sleep(number * Duration::from_millis(15)).await;
+                worker.shutdown().await.unwrap().handover.unwrap()
+            };
+            for handover in join_all(workers.iter().zip(0..).map(stop)).await {
+                assert_eq!(handover.lost, Some(0), "{kind}");
+            }
+            for number in 0..60 {
+                let value = value_of(&lasting[number % 3], &number.to_string()).await;
+                assert_eq!(value.as_deref(), Some("v"), "{kind}: {number}");
+            }
+            for node in &lasting {
+                node.put("later", "v").await.unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn a_temporary_server_reports_the_records_that_it_cannot_hand_over() {
+    testing::run(1, async |network| {
+        let nodes = start(&network, 2, cluster().temporary(true)).await;
+        nodes[0].put("key", "value").await.unwrap();
+        network.crash(&nodes[1]).await;
+
+        let began = network.elapsed();
+        let handover = nodes[0].shutdown().await.unwrap().handover.unwrap();
+        assert_eq!((handover.sent, handover.lost), (0, Some(1)));
+        assert!(network.elapsed() < began + Duration::from_secs(8));
+    });
+}
+
+#[test]
+fn servers_that_store_nothing_take_no_place_in_a_replica_set() {
+    for kind in KINDS {
+        testing::run(2, async |network| {
+            let builder = Node::builder().network_kind(kind);
+            let mut storing = start(&network, 2, builder.clone()).await;
+            let routers = start(&network, 70, builder.clone().stores(false)).await;
+            storing.extend(start(&network, 1, builder).await);
+
+            for (number, writer) in routers.iter().step_by(5).chain(&storing).enumerate() {
+                let key = number.to_string();
+                let stored = writer
+                    .put(key.as_str(), "v")
+                    .ttl(DAY)
+                    .wait_for_all()
+                    .await
+                    .unwrap();
+                assert_eq!(stored.replicas.replication_factor, 3, "{kind}");
+                assert_eq!(replicas(&storing, stored.key).await, 3, "{kind}");
+
+                let reader = &routers[69 - number];
+                assert_eq!(value_of(reader, &key).await.unwrap(), "v");
+                assert_eq!(value_of(reader, "missing").await, None);
+                assert!(storing[0].find_node(reader.id()).await.unwrap().is_some());
+            }
+            let health = storing[2].diagnostics().health().await.unwrap();
+            assert_eq!(health.problems, [], "{kind}");
+        });
+    }
+}
+
+#[test]
+fn a_reused_address_does_not_merge_two_deployments() {
+    // A cluster also keeps away from another cluster at the address of its bootstrap node.
+    let cases = KINDS
+        .map(|kind| (kind, 3))
+        .into_iter()
+        .chain([(NetworkKind::Cluster, 1)]);
+    for (kind, reused) in cases {
+        testing::run(3, async |network| {
+            let production = three(&network, 1, kind).await;
+            let staging = three(&network, 11, kind).await;
+            let reader = &production[1].0;
+            reader.put("database", "production").await.unwrap();
+            network.sleep(MINUTE).await;
+            staging[0].0.put("database", "testing").await.unwrap();
+
+            network.crash(&staging[2].0).await;
+            let moved = spawn_at(&network, reused, staging[2].1.clone()).await;
+            for _ in 0..3 {
+                network.sleep(10 * MINUTE).await;
+                assert_eq!(value_of(reader, "database").await.unwrap(), "production");
+                assert_eq!(value_of(&moved, "database").await.unwrap(), "testing");
+            }
+            assert!(!has_contact(reader, moved.id()).await);
+
+            let health = reader.diagnostics().health().await.unwrap().state();
+            assert_eq!(
+                health == HealthState::Degraded,
+                kind == NetworkKind::Cluster
+            );
+        });
+    }
+}
+
+#[test]
+fn known_nodes_that_swap_their_addresses_reunite_without_bootstrap_nodes() {
+    for kind in KINDS {
+        testing::run(4, async |network| {
+            let nodes = three(&network, 1, kind).await;
+            join_all(nodes.iter().map(|(node, _)| network.crash(node))).await;
+            let mut moved = Vec::new();
+            for (host, (_, builder)) in [2, 3, 1].into_iter().zip(nodes) {
+                moved.push(spawn_at(&network, host, builder).await);
+            }
+
+            network.sleep(MINUTE).await;
+            for node in &moved {
+                let stored = node.put("key", "value").wait_for_all().await.unwrap();
+                assert_eq!(stored.replicas.replicas, 3, "{kind}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_bootstrap_node_that_returns_with_a_new_key_replaces_its_predecessor() {
+    testing::run(5, async |network| {
+        let nodes = three(&network, 1, NetworkKind::Cluster).await;
+        nodes[1].0.put("key", "value").await.unwrap();
+        let successor = spawn_at(&network, 1, cluster()).await;
+
+        network.sleep(MINUTE / 2).await;
+        assert_eq!(value_of(&successor, "key").await.unwrap(), "value");
+        assert_eq!(
+            nodes[2].0.diagnostics().health().await.unwrap().problems,
+            []
+        );
+    });
+}
+
+#[test]
+fn each_of_120_servers_in_few_subnets_is_found_by_its_id() {
+    for subnets in [1, 3] {
+        testing::run(6, async |network| {
+            network.set_latency(LATENCY..=LATENCY);
+            let address = |n: u8| SocketAddr::from(([11, n % subnets, 0, n], 4000));
+            let mut nodes = Vec::new();
+            for n in 1..=120 {
+                let builder = Node::builder().bootstrap(address(1));
+                nodes.push(network.spawn_at(address(n), builder).await.unwrap());
+            }
+
+            network.sleep(2 * MINUTE).await;
+            for (number, target) in nodes.iter().enumerate() {
+                let found = nodes[(number + 47) % 120].find_node(target.id()).await;
+                assert!(found.unwrap().is_some(), "{subnets} subnets: {number}");
+            }
+        });
+    }
+}
+
+#[test]
+fn the_first_node_is_ready_and_so_is_each_node_of_a_majority() {
+    testing::run(7, async |network| {
+        let first = start(&network, 1, cluster()).await.remove(0);
+        assert!(is_ready(&first).await);
+        let others = start(&network, 2, cluster()).await;
+        network.crash(&others[0]).await;
+        network.sleep(MINUTE).await;
+        assert!(is_ready(&first).await && is_ready(&others[1]).await);
+
+        network.crash(&others[1]).await;
+        network.sleep(MINUTE).await;
+        assert!(!is_ready(&first).await);
+        assert!(!is_ready(&network.restart(&first).await.unwrap()).await);
+
+        let lost = spawn_at(&network, 1, cluster().bootstrap(address(2))).await;
+        network.sleep(MINUTE).await;
+        assert!(matches!(
+            lost.diagnostics().ready().await,
+            Err(NotReady::NotJoined(_))
+        ));
+    });
+}
+
+/// The nodes behind a load balancer, and the settings with which they restart.
+struct Pods {
+    network: Network,
+    running: Mutex<Vec<(Node, Builder)>>,
+}
+
+impl Pods {
+    fn node(&self, number: usize) -> Node {
+        let running = self.running.lock();
+        running[number % running.len()].0.clone()
+    }
+
+    async fn add(&self, host: u8, builder: Builder) {
+        let joining = builder
+            .clone()
+            .bootstrap(self.network.address(&self.node(0)));
+        let node = spawn_at(&self.network, host, joining).await;
+        self.running.lock().push((node.clone(), builder));
+        eventually("the node is ready", async || is_ready(&node).await).await;
+    }
+
+    /// Takes the oldest node out of the load balancer, and waits for its running requests.
+    async fn drain(&self) -> (Node, Builder) {
+        let pod = self.running.lock().remove(0);
+        self.network.sleep(Duration::from_secs(5)).await;
+        pod
+    }
+
+    async fn scale_and_restart(&self) {
+        join_all((4..=7).map(|host| self.add(host, machine(host, NetworkKind::Cluster)))).await;
+        let leave = async |_| {
+            let (node, _) = self.drain().await;
+            node.cluster().leave(|_| ()).await.unwrap();
+            node.shutdown().await.unwrap();
+        };
+        join_all((0..4).map(leave)).await;
+
+        // Each node gets the address that the previous node has had.
+        for host in [20, 5, 6] {
+            let (node, builder) = self.drain().await;
+            node.shutdown().await.unwrap();
+            self.network.sleep(Duration::from_secs(15)).await;
+            self.add(host, builder).await;
+        }
+    }
+}
+
+#[test]
+fn no_operation_at_a_ready_node_fails_while_a_cluster_scales_and_restarts() {
+    for seed in 0..5 {
+        testing::run(seed, async |network| {
+            network.set_latency(LATENCY / 2..=LATENCY);
+            let running = three(&network, 1, NetworkKind::Cluster).await.into();
+            let pods = Pods { network, running };
+
+            let mut written = 0_usize;
+            let client = async {
+                for turn in 0.. {
+                    let node = pods.node(turn);
+                    if is_ready(&node).await {
+                        node.put(written.to_string(), "v").await.unwrap();
+                        written += 1;
+                        for earlier in [written / 2, written.max(2) - 2] {
+                            assert!(value_of(&node, &earlier.to_string()).await.is_some());
+                        }
+                    }
+                    pods.network.sleep(LATENCY).await;
+                }
+            };
+            tokio::select! {
+                () = pods.scale_and_restart() => {}
+                () = client => {}
+            }
+
+            assert!(written > 100, "{written}");
+            for key in 0..written {
+                assert!(value_of(&pods.node(key), &key.to_string()).await.is_some());
+            }
+        });
+    }
+}
+
+/// The nodes leave together, and stop.
+async fn leave_together(nodes: &[Node]) {
+    join_all(nodes.iter().map(async |node| {
+        node.cluster().leave(|_| ()).await.unwrap();
+        node.shutdown().await.unwrap();
+    }))
+    .await;
+}
+
+#[test]
+fn a_node_that_was_down_while_its_cluster_shrank_learns_of_the_departures() {
+    for absence in [MINUTE / 10, DAY] {
+        testing::run(3, async |network| {
+            let nodes = start(&network, 7, cluster()).await;
+            nodes[0].put("key", "old").await.unwrap();
+            nodes[2].shutdown().await.unwrap();
+            leave_together(&nodes[3..]).await;
+            pass(&network, absence).await;
+
+            let returned = network.restart(&nodes[2]).await.unwrap();
+            for key in 0..30 {
+                nodes[0].put(key.to_string(), "new").await.unwrap();
+            }
+            network.sleep(MINUTE / 2).await;
+            for _ in 0..4 {
+                for node in [&nodes[0], &nodes[1], &returned] {
+                    assert!(is_ready(node).await);
+                    let stored = node.put("key", "new").await.unwrap();
+                    assert_eq!(stored.replicas.replication_factor, 3);
+                }
+                network.sleep(MINUTE).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn a_client_that_has_missed_the_departure_of_most_nodes_writes_and_reads() {
+    testing::run(4, async |network| {
+        let nodes = start(&network, 7, cluster()).await;
+        let clients = start(&network, 2, cluster().mode(ModePolicy::Client)).await;
+        for client in &clients {
+            client.put("key", "value").wait_for_all().await.unwrap();
+        }
+        leave_together(&nodes[3..]).await;
+
+        let (stored, read) = tokio::join!(
+            clients[0].put("later", "v"),
+            value_of(&clients[1], "missing")
+        );
+        assert_eq!(stored.unwrap().replicas.replication_factor, 3);
+        assert_eq!(read, None);
+    });
+}
+
+#[test]
+fn no_put_of_a_client_fails_while_most_nodes_leave() {
+    // The client asks for the size of the cluster every 10 s, in some runs during the departures.
+    for delay in (0..10).map(Duration::from_secs) {
+        testing::run(5, async |network| {
+            let nodes = start(&network, 7, cluster()).await;
+            let client = &start(&network, 1, cluster().mode(ModePolicy::Client)).await[0];
+            network.sleep(delay).await;
+
+            let writing = async {
+                for key in 0..20 {
+                    client.put(key.to_string(), "v").await.unwrap();
+                }
+            };
+            let leaving = async {
+                network.sleep(4 * LATENCY).await;
+                leave_together(&nodes[3..]).await;
+            };
+            tokio::join!(writing, leaving);
+        });
+    }
+}
