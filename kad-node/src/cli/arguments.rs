@@ -48,8 +48,8 @@ pub(crate) struct JoinArgs {
     /// [default: KAD_BOOTSTRAP]
     #[arg(long, value_name = "[ID@]HOST:PORT", value_delimiter = ',')]
     bootstrap: Vec<Bootstrap>,
-    /// Find nodes through BitTorrent's Mainline DHT. Firewalls may flag this as BitTorrent traffic,
-    /// and the name of a network without members is enough to find and join it
+    /// Find nodes through BitTorrent's DHT, which firewalls may flag. The name of a network without
+    /// members then lets anybody join
     #[arg(long)]
     mainline: bool,
     /// Node of the Mainline DHT to ask first; repeatable [default: dht.libtorrent.org and
