@@ -594,6 +594,10 @@ impl<A: Address> Put<A> {
                 self.attempts -= usize::from(self.sets_pair());
                 return Err(PutErrorKind::StoreFull);
             }
+            // The store has judged the expiry by the clock of a contact.
+            Some(Verdict::Refused(RecordError::Expired)) if self.record.expiry() > cx.now.unix => {
+                return Err(QueryError::WrongClock.into());
+            }
             Some(Verdict::Refused(error)) => return Err(error.into()),
             Some(_) => return Err(PutErrorKind::StoreFailed),
         }

@@ -445,6 +445,10 @@ fn a_majority_whose_clocks_are_behind_acknowledges_no_deletion_that_has_expired(
             network.set_clock_offset(node, -10 * 86_400);
         }
         network.sleep(MINUTE / 2).await;
-        assert_names_clock(nodes[1].delete("key").await);
+        let result = nodes[1].delete("key").await;
+        assert!(
+            matches!(result, Err(NodeError::Query(QueryError::WrongClock))),
+            "{result:?}"
+        );
     });
 }
