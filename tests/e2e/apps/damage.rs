@@ -144,16 +144,17 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
     last.shutdown().await.unwrap();
     flip(&file, value);
 
-    let last = node(&network, 4, open(), LONG_INTERVAL).await;
+    // This network has no replica that a repair could fetch.
+    let empty = Network::new(1, Conditions::default());
+    let reader = node(&empty, 1, MemoryBackend::default(), LONG_INTERVAL).await;
+    let last = node(&empty, 4, open(), LONG_INTERVAL).await;
     assert!(
-        !holds(&nodes[0], &last, key).await,
+        !holds(&reader, &last, key).await,
         "the record is not served"
     );
     until_discarded(&last, 1).await;
     let storage = last.diagnostics().stats().await.unwrap().storage;
-    // The repair after the join may have fetched it again already.
-    assert!(storage.records <= storage.puts, "{storage:?}");
-    assert_eq!(storage.failures, 0, "{storage:?}");
+    assert_eq!((storage.records, storage.failures), (0, 0), "{storage:?}");
     last.shutdown().await.unwrap();
 
     let last = node(&network, 4, open(), SHORT_INTERVAL).await;
