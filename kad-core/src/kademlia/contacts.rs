@@ -14,7 +14,7 @@ use crate::replication::holders;
 use crate::routing::maintenance::is_questionable;
 use crate::routing::peers::Liveness;
 use crate::routing::table::{InsertResult, RemoveResult, ReplaceReason};
-use crate::{Address, Contact, Duration, Event, Instant, NodeId};
+use crate::{Address, Contact, Duration, Event, Instant, NetworkKind, NodeId};
 
 /// Failures of contacts without any response in between, which indicate an outage of this node. A
 /// contact fails twice before it leaves the table, so dead peers cause this only if 8 of them are
@@ -24,6 +24,9 @@ const OUTAGE_FAILURES: u32 = 16;
 /// Time after an outage in which requests still fail because of it: they were sent during the
 /// outage, or wait for a handshake that began then. Handshakes time out after 5 s by default.
 const OUTAGE_AFTERMATH: Duration = Duration::from_secs(6);
+
+/// The time for which a client of a small open network skips a former contact after a failure.
+const CLIENT_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 impl<A: Address> Kademlia<A> {
     /// Updates the routing table for the sender of a request. An unknown server enters it, and a
@@ -160,6 +163,24 @@ impl<A: Address> Kademlia<A> {
             RemoveResult::Removed { promoted } => self.on_removed(contact.id, promoted),
             RemoveResult::Unknown => self.probe_replacement(contact.id),
         }
+    }
+
+    /// How long before the end of its `failed_peer_timeout` a lookup asks a former contact again.
+    ///
+    /// A returning server does not greet clients, and a small network has no other node to replace it.
+    /// Trusted networks ping their absent nodes instead.
+    pub(super) fn early_retry_of_former_contacts(&self) -> Option<Duration> {
+        if !self.client_mode || self.config.network_kind != NetworkKind::Open {
+            return None;
+        }
+        let storing = self.table.contacts().filter(|entry| entry.stores);
+        if storing.take(self.config.k).count() == self.config.k {
+            return None;
+        }
+        self.config
+            .tuning
+            .failed_peer_timeout
+            .checked_sub(CLIENT_RETRY_DELAY)
     }
 
     /// A peer refused a request or sent an invalid response. Without a valid response for a refresh

@@ -215,6 +215,7 @@ impl<A: Address> Kademlia<A> {
         {
             self.emit(Event::OwnIdSeen(own.clone()));
         }
+        let early_retry = self.early_retry_of_former_contacts();
         if let Some(handle) = request.query
             && let Some(query) = self.queries.get_mut(handle)
         {
@@ -223,8 +224,11 @@ impl<A: Address> Kademlia<A> {
                     .table
                     .get(contact.id)
                     .filter(|entry| entry.failures > 0);
+                let early_retry = early_retry.filter(|_| self.membership.expects(contact.id));
                 failed.is_none_or(|entry| entry.contact != contact)
-                    && !self.liveness.is_down(contact, now)
+                    && !self
+                        .liveness
+                        .is_down(contact, now + early_retry.unwrap_or_default())
             };
             let contacts = match &response {
                 Response::Nodes { closer, .. } => closer.len(),

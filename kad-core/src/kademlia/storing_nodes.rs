@@ -185,6 +185,9 @@ impl<A: Address> Kademlia<A> {
         }
         if response.sender_stores() == Some(false) {
             self.table.set_stores(from.id, false);
+            if self.relies_on_peers() && self.storing_nodes.entry_of(from) == Some(from.id) {
+                return self.on_departed(from.id);
+            }
             return self.forget(from.id);
         }
         let is_storing = match response {
@@ -217,17 +220,29 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Sends the departures to a peer that counts more nodes than this node, as it may have been down
-    /// when they left. Returns whether a later report is on its way, which then counts instead.
+    /// Sends the departures to a peer that counts more nodes than this node, as it may have missed
+    /// them. Returns whether a later report is on its way, which then counts instead.
     fn corrects_count(&mut self, peer: &Contact<A>, count: u8) -> bool {
         let listed = self.storing_nodes().len();
-        if !self.may_have_unmet_nodes() || listed >= self.config.k || usize::from(count) <= listed {
+        if self.config.network_kind != NetworkKind::Cluster
+            || listed >= self.config.k
+            || usize::from(count) <= listed
+        {
             return false;
         }
-        for id in self
-            .storing_nodes
-            .take_departures_for(peer.id, self.now.monotonic)
-        {
+
+        // A node that stores nothing may not see a node return, so it sends only recent departures.
+        // A node that is stopping needs no count.
+        let now = self.now.monotonic;
+        let limit = if !self.relies_on_peers() {
+            usize::MAX
+        } else if self.is_leaving {
+            0
+        } else {
+            self.storing_nodes.count_removed(now)
+        };
+        let departures = self.storing_nodes.take_departures_for(peer.id, now);
+        for id in departures.into_iter().rev().take(limit) {
             let task = self.single(peer.clone(), Request::Forget { id });
             self.start(None, task, None);
         }
@@ -247,7 +262,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Takes the number of storing nodes that a peer counts.
-    fn on_count_reported(&mut self, peer: NodeId, mut count: u8) {
+    fn on_count_reported(&mut self, peer: NodeId, count: u8) {
         let is_cluster = self.config.network_kind == NetworkKind::Cluster;
         let relies_on_peers = self.relies_on_peers();
         let held = self.held_count();
@@ -260,16 +275,6 @@ impl<A: Address> Kademlia<A> {
             && held.is_some_and(|held| usize::from(count) < majority(held))
         {
             return;
-        }
-
-        // The peer may still count the nodes that have told this node that they leave.
-        if is_cluster
-            && relies_on_peers
-            && let Some(previous) = previous
-        {
-            let known = previous.max(self.storing_nodes().len());
-            let lag = self.storing_nodes.count_removed(self.now.monotonic);
-            count -= usize::from(count).saturating_sub(known).min(lag) as u8;
         }
 
         // An absent peer cannot report a removal, so a peer that knew of as many machines speaks for

@@ -153,10 +153,10 @@ impl<A: Address> Kademlia<A> {
         };
 
         if !voters.is_recounted {
-            let failed = Vec::from_iter(voters.failed());
-            if failed.is_empty() || 2 * failed.len() < voters.cluster_size {
+            if !voters.is_half_missing() {
                 return false;
             }
+            let failed = Vec::from_iter(voters.failed());
             self.recount(&failed);
             if let Some(voters) = self.voters_of(handle) {
                 voters.is_recounted = true;
@@ -190,8 +190,9 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn is_recounting(&self) -> bool {
-        self.own_requests()
-            .any(|(id, request)| matches!(request, Request::Space) && self.is_answering(id))
+        self.own_requests().any(|(id, request)| {
+            matches!(request, Request::Space | Request::Forget { .. }) && self.is_answering(id)
+        })
     }
 
     fn voters_of(&mut self, handle: Handle) -> Option<&mut Voters> {
@@ -256,11 +257,11 @@ impl<A: Address> Kademlia<A> {
         self.membership.absence(is_contact, self.now.monotonic)
     }
 
-    /// Whether this node has no contact, and is not [alone](crate::quorum). Its writes then fail,
+    /// Whether this node has no storing contact, and is not [alone](crate::quorum). Its writes then fail,
     /// unless they ask for a quorum of 1.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        self.table.is_empty() && self.absence().is_some()
+        !self.table.contacts().any(|entry| entry.stores) && self.absence().is_some()
     }
 
     /// Whether enough storing nodes answer for a majority, or this node is [alone](crate::quorum).

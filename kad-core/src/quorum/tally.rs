@@ -102,6 +102,20 @@ impl Voters {
         failed.map(|(&id, _)| id)
     }
 
+    /// Whether at least half of the cluster has failed, stores nothing, or is unknown to this query.
+    pub(crate) fn is_half_missing(&self) -> bool {
+        let failed = self.failed().count();
+        let votes = self.peers.values().map(|&(_, vote)| vote);
+        let storing = votes.filter(|&vote| vote != Vote::No(Reason::StoresNothing));
+        let unknown = self
+            .cluster_size
+            .min(self.k)
+            .saturating_sub(storing.count());
+
+        let missing = failed + unknown;
+        missing > 0 && 2 * missing >= self.cluster_size
+    }
+
     /// Begins the count for a key. The candidates of the lookup are pending until they fail, so
     /// that a node with few contacts does not take its network for small.
     pub(crate) fn poll<A: Address>(

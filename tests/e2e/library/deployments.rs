@@ -4,16 +4,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
+use kad_core::Contact;
+use kad_net::memory::MemoryTransport;
+use kad_net::{Answer, Inbound, Transport, TransportStats};
+use kad_node::cluster::LeaveError;
 use kad_node::diagnostics::{HealthState, NotReady};
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, ModePolicy, NetworkKind, Node};
 use kad_store::MemoryBackend;
 use parking_lot::Mutex;
+use tokio::sync::RwLock;
 
 use super::permanence::cluster;
 use super::quorums::start;
-use crate::support::{DAY, MINUTE, eventually, has_contact, keypair, pass, replicas, value_of};
+use crate::support::{
+    DAY, MINUTE, eventually, has_contact, keypair, pass, replicas, value_of, with_k,
+};
 
 const KINDS: [NetworkKind; 3] = [
     NetworkKind::Cluster,
@@ -82,6 +90,84 @@ fn sixty_temporary_servers_that_stop_together_hand_all_pairs_over() {
                 node.put("later", "v").await.unwrap();
             }
         });
+    }
+}
+
+/// Holds requests back while the lock is taken, as a stalled machine does.
+struct Stalling(MemoryTransport, Arc<RwLock<()>>);
+
+impl Transport for Stalling {
+    type Address = SocketAddr;
+    type Reply = <MemoryTransport as Transport>::Reply;
+    type Error = <MemoryTransport as Transport>::Error;
+
+    async fn accept(&self) -> Option<Inbound<SocketAddr, Self::Reply>> {
+        let inbound = self.0.accept().await;
+        let _running = self.1.read().await;
+        inbound
+    }
+
+    fn local(&self) -> Contact<SocketAddr> {
+        self.0.local()
+    }
+
+    async fn identify(&self, address: &SocketAddr) -> Result<Contact<SocketAddr>, Self::Error> {
+        self.0.identify(address).await
+    }
+
+    async fn request(&self, to: &Contact<SocketAddr>, frame: Bytes) -> Result<Answer, Self::Error> {
+        self.0.request(to, frame).await
+    }
+
+    async fn close(&self) {
+        self.0.close().await;
+    }
+
+    fn stats(&self) -> TransportStats {
+        self.0.stats()
+    }
+}
+
+/// Stops six temporary servers while two of the three lasting servers stall.
+async fn hand_over_during_stall(network: Network, kind: NetworkKind, stall: Duration) {
+    let builder = with_k(4).network_kind(kind);
+    let mut lasting = start(&network, 1, builder.clone()).await;
+    let lock = Arc::new(RwLock::new(()));
+    for subnet in 1..=2 {
+        let builder = builder.clone().bootstrap(network.address(&lasting[0]));
+        let address = ([99, subnet, 0, 1], 4000).into();
+        let wrap = |transport| Stalling(transport, lock.clone());
+        lasting.push(network.spawn_wrapped(address, builder, wrap).await.unwrap());
+    }
+    let workers = start(&network, 6, builder.temporary(true)).await;
+    let mut keys = Vec::new();
+    for number in 0..30 {
+        let put = workers[0].put(number.to_string(), "v").ttl(DAY);
+        keys.push(put.await.unwrap().key);
+    }
+
+    let stalling = async {
+        let _stalled = lock.write().await;
+        network.sleep(stall).await;
+    };
+    let ((), reports) = tokio::join!(stalling, join_all(workers.iter().map(Node::shutdown)));
+    for report in reports {
+        assert_eq!(report.unwrap().handover.unwrap().lost, Some(0));
+    }
+    for key in keys {
+        assert!(replicas(&lasting, key).await >= 2, "{kind}, {stall:?}");
+    }
+}
+
+#[test]
+fn a_handover_reaches_a_majority_that_stalls() {
+    for kind in KINDS {
+        // With seed 33, the answering node already has some pairs that the stalled nodes lack.
+        for (seed, seconds) in [(3, 3), (33, 2), (33, 4)] {
+            testing::run(seed, async |network| {
+                hand_over_during_stall(network, kind, Duration::from_secs(seconds)).await;
+            });
+        }
     }
 }
 
@@ -401,6 +487,92 @@ fn no_put_of_a_client_fails_while_most_nodes_leave() {
                 leave_together(&nodes[3..]).await;
             };
             tokio::join!(writing, leaving);
+        });
+    }
+}
+
+#[test]
+fn a_client_counts_the_nodes_that_join_right_after_other_nodes_have_left() {
+    testing::run(6, async |network| {
+        let nodes = start(&network, 7, cluster()).await;
+        let client = &start(&network, 1, cluster().mode(ModePolicy::Client)).await[0];
+        client.put("key", "old").wait_for_all().await.unwrap();
+        for node in &nodes[3..] {
+            node.cluster().leave(|_| ()).await.unwrap();
+            client.put("key", "old").wait_for_all().await.unwrap();
+            node.shutdown().await.unwrap();
+        }
+
+        let joined = network.start_many(4, cluster()).await.unwrap();
+        network.sleep(MINUTE / 4).await;
+        network.partition(&joined);
+        let result = client.put("key", "new").await;
+        assert!(result.is_err(), "3 of 7 nodes are not a quorum: {result:?}");
+    });
+}
+
+#[test]
+fn no_node_leaves_if_the_absent_nodes_would_become_a_quorum() {
+    testing::run(7, async |network| {
+        let nodes = start(&network, 5, cluster()).await;
+        nodes[0].put("key", "old").wait_for_all().await.unwrap();
+        for node in &nodes[1..3] {
+            node.shutdown().await.unwrap();
+        }
+        nodes[0].delete("key").await.unwrap();
+
+        leave_together(&nodes[3..4]).await;
+        let result = nodes[4].cluster().leave(|_| ()).await;
+        assert!(
+            matches!(
+                result,
+                Err(LeaveError::MajorityAbsent {
+                    absent: 2,
+                    remaining: 3
+                })
+            ),
+            "{result:?}"
+        );
+
+        let returned = network.restart(&nodes[1]).await.unwrap();
+        network.sleep(MINUTE / 4).await;
+        leave_together(&nodes[4..]).await;
+        assert_eq!(value_of(&returned, "key").await, None);
+    });
+}
+
+#[test]
+fn a_client_returns_to_servers_that_have_restarted() {
+    // An operation finds the servers immediately. An idle client asks its bootstrap node each minute.
+    for (kind, is_idle) in KINDS
+        .into_iter()
+        .flat_map(|kind| [(kind, false), (kind, true)])
+    {
+        testing::run(8, async |network| {
+            let builder = Node::builder().network_kind(kind);
+            start(&network, 1, builder.clone().stores(false)).await;
+            let servers = start(&network, 2, builder.clone()).await;
+            let client = &start(&network, 1, builder.mode(ModePolicy::Client)).await[0];
+            client.put("key", "old").await.unwrap();
+
+            join_all(servers.iter().map(|server| network.crash(server))).await;
+            for _ in 0..2 {
+                client.get("missing").await.unwrap_err();
+                network.sleep(MINUTE / 4).await;
+            }
+            let health = client.diagnostics().health().await.unwrap();
+            assert_ne!(health.state(), HealthState::Healthy, "{kind}");
+
+            for server in &servers {
+                network.restart(server).await.unwrap();
+            }
+            network.sleep(MINUTE / 4).await;
+            if is_idle {
+                network.sleep(MINUTE).await;
+                assert!(is_ready(client).await, "{kind}");
+            }
+            let stored = client.put("key", "new").await.unwrap();
+            assert_eq!(stored.replicas.replicas, 2, "{kind}");
         });
     }
 }

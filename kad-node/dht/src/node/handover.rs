@@ -6,19 +6,19 @@
 //! records on again.
 
 use std::collections::HashSet;
-use std::future::pending;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, maybe_done, select};
 use futures::stream::FuturesUnordered;
 use kad_core::protocol::Space;
-use kad_core::{Command, Input};
+use kad_core::{Command, Contact, Input, QueryError};
 use tokio::time::{sleep, timeout};
 
 use super::Node;
-use crate::NodeError;
 use crate::engine::handle::contacts_of;
+use crate::{NodeAddress, NodeError};
 
 /// The time limit of a handover. Docker kills a process 10 s after SIGTERM.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(7);
@@ -63,19 +63,8 @@ impl Node {
         engine.feed(Input::SetMode { client_mode: true }).await?;
 
         let mut lost = None;
-        let notifying = async {
-            self.notify_contacts().await?;
-            pending().await
-        };
-        let sending = async {
-            tokio::select! {
-                biased;
-                result = notifying => result,
-                result = self.send_records(&mut lost) => result,
-            }
-        };
         // Without a count, `lost` shows any failure.
-        let _ = timeout(HANDOVER_TIMEOUT, sending).await;
+        let _ = timeout(HANDOVER_TIMEOUT, self.reach_majority(&mut lost)).await;
 
         match lost {
             Some(0) => {}
@@ -91,46 +80,104 @@ impl Node {
         Ok(Handover { sent, lost })
     }
 
-    /// Lets all contacts stop counting this node. The answers show which contacts stop too.
-    async fn notify_contacts(&self) -> Result<(), NodeError> {
+    /// Sends the records to the nodes that answer, and then to the nodes that answer late.
+    async fn reach_majority(&self, lost: &mut Option<u64>) -> Result<(), NodeError> {
+        let k = self
+            .inner
+            .engine
+            .inspect(|machine| machine.config().k)
+            .await?;
+        let is_small_network = self.count_answering().await? < k;
+
+        let mut notifying = pin!(maybe_done(self.notify_contacts(Vec::new())));
+        let sent = match select(&mut notifying, pin!(self.send_records(lost))).await {
+            Either::Left(((), sending)) => sending.await?,
+            Either::Right((sent, _)) => sent?,
+        };
+
+        // Each node of a small network gets all records, so silent contacts need not delay the stop.
+        if is_small_network && sent == 0 {
+            return Ok(());
+        }
+        notifying.as_mut().await;
+        let mut silent = notifying.take_output().transpose()?.unwrap_or_default();
+
+        // The silent contacts may only be stalled. If they are a quorum, their reads would miss the
+        // records until their next repair.
+        loop {
+            let answering = self.count_answering().await?;
+            let is_minority = (1..k).contains(&answering) && answering <= silent.len();
+            self.send_records(lost).await?;
+            if !is_minority {
+                return Ok(());
+            }
+            sleep(RETRY_DELAY).await;
+            silent = self.notify_contacts(silent).await?;
+        }
+    }
+
+    /// The number of storing contacts that have answered their latest request.
+    async fn count_answering(&self) -> Result<usize, NodeError> {
+        let count = self.inner.engine.inspect(|machine| {
+            let contacts = machine.table().contacts();
+            contacts
+                .filter(|entry| entry.stores && entry.failures == 0)
+                .count()
+        });
+        count.await
+    }
+
+    /// Lets all contacts and these former contacts stop counting this node. The answers show which
+    /// contacts stop too. Returns the contacts that have not answered.
+    async fn notify_contacts(
+        &self,
+        mut contacts: Vec<Contact<NodeAddress>>,
+    ) -> Result<Vec<Contact<NodeAddress>>, NodeError> {
         let engine = &self.inner.engine;
         let id = self.id();
-        let notify = async |contact| {
-            if self.network_kind().is_trusted() {
+        let notify = async |peer: Contact<NodeAddress>| {
+            let contact = peer.clone();
+            let error = if self.network_kind().is_trusted() {
                 engine
                     .ask::<Space>(Command::Forget { contact, id })
                     .await
-                    .is_ok()
+                    .err()
             } else {
-                self.ping(contact).await.is_ok()
-            }
+                self.ping(contact).await.err()
+            };
+            (peer, error)
         };
 
         // Replacements take the slots of the contacts that stop, so each answer may bring a contact.
         let mut notified = HashSet::new();
         let mut requests = FuturesUnordered::new();
+        let mut silent = Vec::new();
         loop {
-            let contacts = engine.inspect(contacts_of).await?.into_iter();
-            requests.extend(
-                contacts
-                    .filter(|contact| notified.insert(contact.id))
-                    .map(&notify),
-            );
-            if requests.next().await.is_none() {
-                return Ok(());
+            contacts.extend(engine.inspect(contacts_of).await?);
+            let new = contacts
+                .drain(..)
+                .filter(|contact| notified.insert(contact.id));
+            requests.extend(new.map(&notify));
+
+            match requests.next().await {
+                Some((peer, Some(NodeError::Query(QueryError::Unanswered)))) => silent.push(peer),
+                Some(_) => {}
+                None => return Ok(silent),
             }
         }
     }
 
     /// Repairs until a repair has nothing to send, as each repair may meet further nodes. Keeps the
-    /// latest count in `lost`.
-    async fn send_records(&self, lost: &mut Option<u64>) -> Result<(), NodeError> {
+    /// latest count in `lost`, and returns the number of replicas that were sent.
+    async fn send_records(&self, lost: &mut Option<u64>) -> Result<u64, NodeError> {
         // An empty write returns once the records that this node has accepted are visible.
         self.inner.storage.remove(Vec::new()).await?;
 
+        let mut sent = 0;
         let mut idle_attempts = 0;
         while idle_attempts < IDLE_ATTEMPTS {
             let repaired = self.repair().await?;
+            sent += repaired.census.map_or(0, |census| census.sent);
             let census = repaired.census.filter(|_| repaired.is_complete);
             *lost = census.map(|census| census.only_here).or(*lost);
 
@@ -147,6 +194,6 @@ impl Node {
                 }
             }
         }
-        Ok(())
+        Ok(sent)
     }
 }

@@ -71,6 +71,17 @@ pub enum LeaveError {
         /// The bytes that the other nodes would accept.
         free: u64,
     },
+    /// Most remaining nodes of a cluster are down. After their return, they would be a quorum without
+    /// the latest writes.
+    #[error(
+        "{absent} of the {remaining} remaining nodes do not answer, and would be a quorum without the latest writes"
+    )]
+    MajorityAbsent {
+        /// The number of storing nodes that do not answer.
+        absent: usize,
+        /// The number of storing nodes without this node.
+        remaining: usize,
+    },
     /// The other nodes refused records, or failed.
     #[error("the other nodes did not take all records: replicas of {} are still missing", .0.under_replicated)]
     NotTaken(ReplicaCensus),
@@ -135,7 +146,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent;
-    /// [`LeaveError::NotTaken`]. The node then stores records again.
+    /// [`LeaveError::MajorityAbsent`], [`LeaveError::NotTaken`]. The node then stores records again.
     ///
     /// # Cancel safety
     /// Dropping the future makes the node store records again. Replicas that were sent stay.
@@ -159,6 +170,7 @@ impl Cluster<'_> {
         }
         let before = self.node.diagnostics().replicas().await?;
         self.check_space_for(before.only_here).await?;
+        self.check_absent_nodes().await?;
 
         let total = before.under_replicated;
         let mut idle_attempts = 0;
@@ -189,6 +201,9 @@ impl Cluster<'_> {
                 None => return Err(NodeError::from(QueryError::Incomplete).into()),
             }
         };
+
+        // Further nodes may have failed or left meanwhile.
+        self.check_absent_nodes().await?;
         self.hand_over_ttls(census).await?;
         for application in &self.node.inner.applications {
             application.before_leave(self.node).await?;
@@ -197,6 +212,21 @@ impl Cluster<'_> {
         self.notify_gone(self.node.id()).await?;
         resume.0 = None;
         Ok(census)
+    }
+
+    /// Each majority of the remaining nodes has to include a node that has got the records.
+    async fn check_absent_nodes(self) -> Result<(), LeaveError> {
+        let counts = self.node.inner.engine.inspect(|machine| {
+            (
+                machine.count_unreachable_nodes(),
+                machine.count_storing_nodes(),
+            )
+        });
+        let (absent, remaining) = counts.await?;
+        if 2 * absent > remaining && self.node.inner.storage.stats().records > 0 {
+            return Err(LeaveError::MajorityAbsent { absent, remaining });
+        }
+        Ok(())
     }
 
     /// Like [`leave`](Self::leave), but checks nothing and hands nothing over. Records that only this

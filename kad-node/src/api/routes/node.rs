@@ -293,6 +293,10 @@ impl From<LeaveError> for Problem {
                 ByteSize(needed).display().si(),
                 ByteSize(free).display().si(),
             )),
+            LeaveError::MajorityAbsent { .. } => problem(Code::QuorumNotMet).with_hint(
+                "start the nodes that 'kad-node status' lists; for a node that is gone for good, \
+                 run 'kad-node admin forget ID'",
+            ),
             LeaveError::NotTaken(_) => problem(Code::QuorumNotMet)
                 .with_hint("'kad-node status' on each node says what to do"),
             LeaveError::Node(error) => error.into(),

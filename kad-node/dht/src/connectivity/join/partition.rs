@@ -5,11 +5,12 @@
 //! contacts, and joins through it again if it returns unknown nodes near to this one.
 //!
 //! A node does so each minute with a probability of one in the size of its network. So all
-//! bootstrap nodes together get one request a minute, whatever the size of the network.
+//! bootstrap nodes together get one request a minute, whatever the size of the network. A node that has
+//! lost all its storing peers asks each minute.
 
 use std::time::Duration;
 
-use kad_core::{Command, Contact, ErrorChain, NodeId, outcome};
+use kad_core::{Command, Contact, ErrorChain, Kademlia, NodeId, outcome};
 use kad_net::Transport;
 use kad_net::quic::NodeAddress;
 
@@ -30,7 +31,8 @@ pub(super) async fn check_for_partition(nodes: &BootstrapNodes) {
         ..
     } = nodes;
     let size = engine.network_size().await.unwrap_or_default();
-    if environment.random_below(size) != Some(0) {
+    let is_cut_off = engine.inspect(Kademlia::is_cut_off).await == Some(true);
+    if environment.random_below(size) != Some(0) && !is_cut_off {
         return;
     }
     let targets = nodes.targets().await;
