@@ -445,10 +445,12 @@ fn a_majority_whose_clocks_are_behind_acknowledges_no_deletion_that_has_expired(
             network.set_clock_offset(node, -10 * 86_400);
         }
         network.sleep(MINUTE / 2).await;
-        let result = nodes[1].delete("key").await;
+        let Err(NodeError::Unconfirmed(cause)) = nodes[1].delete("key").await else {
+            panic!("the deletion is not reported as unconfirmed");
+        };
         assert!(
-            matches!(result, Err(NodeError::Query(QueryError::WrongClock))),
-            "{result:?}"
+            matches!(*cause, NodeError::Query(QueryError::WrongClock)),
+            "{cause:?}"
         );
     });
 }

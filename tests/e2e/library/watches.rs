@@ -342,7 +342,15 @@ async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
             .spawn()
     };
     let node = on_loopback(server()).await.unwrap();
-    let watcher = on_loopback(client().bootstrap(node.local().address.sockets()[0]))
+    // On a busy machine, a burst of writes keeps the unoptimised node from answering for seconds.
+    // A request that waited behind a watch would still time out.
+    let patient = client().tune(|config| {
+        let timeouts = &mut config.tuning.timeouts;
+        timeouts.floor = PATIENCE / 2;
+        timeouts.initial = PATIENCE / 2;
+        timeouts.cap = PATIENCE / 2;
+    });
+    let watcher = on_loopback(patient.bootstrap(node.local().address.sockets()[0]))
         .await
         .unwrap();
     let mut watches: Vec<_> = (0..300)
