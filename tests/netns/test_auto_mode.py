@@ -70,7 +70,10 @@ def test_a_node_behind_a_nat_becomes_a_client_after_joining_through_a_local_peer
         home = lab.home("home", "cone", DELAY, clients=2)
         known, alone = home.clients
         # The first node must be in server mode, or the second would not bootstrap from it.
-        with Daemon(known.namespace, network.bootstrap, "--mode", "server"), Daemon(alone.namespace, []) as daemon:
+        with (
+            Daemon(known.namespace, network.bootstrap, "--mode", "server"),
+            Daemon(alone.namespace, [], "--mdns") as daemon,
+        ):
             assert daemon.mode == "server", f"without peers the node starts as a {daemon.mode}"
             found = daemon.errors.wait(lambda line: CLIENT_MODE_LOG in line, MEET_SECONDS)
             assert found, f"the node stays in server mode behind a NAT; {daemon.said()}"

@@ -70,7 +70,7 @@ def test_mdns_port_mapping_and_tokens_work_in_the_sandbox(tmp_path: Path) -> Non
             system.run(INSTALL)
             system.run("sudo tee /etc/kad-node.toml", b'network = "house"\napi = "127.0.0.1:4080"\n')
             system.run("sudo systemctl restart kad-node; kad-node admin token")
-            neighbour.start("--network", "house", "--no-port-mapping")
+            neighbour.start("--network", "house", "--mdns", "--no-port-mapping")
             until("the system has a peer", lambda: system.json("peers")["peers"])
 
             # A node maps its port once its network has a public address.
