@@ -73,6 +73,20 @@ pub trait Factory: Sync {
         async {}
     }
 
+    /// Starts a server that claims the public key `claimed` without its secret, and returns its
+    /// address. The server calls `on_request` for each request that reaches it, and then lets that
+    /// request fail.
+    ///
+    /// The default returns `None`: the suite then does not check whether the transport verifies
+    /// the identity of a callee.
+    fn impersonate_callee(
+        &self,
+        _claimed: PublicKey,
+        _on_request: impl Fn() + Send + 'static,
+    ) -> impl Future<Output = Option<<Self::Transport as Transport>::Address>> + Send {
+        async { None }
+    }
+
     /// Cuts the connections of a node without notifying its peers, for example by opening it again
     /// at the same address.
     ///
@@ -102,6 +116,9 @@ pub enum Requirement {
     WrongIdentityRefused,
     /// A request in the name of another key never arrives. Needs [`Factory::impersonate`].
     ImpostorRefused,
+    /// A callee that claims another key receives no request, and is not identified by that key.
+    /// Needs [`Factory::impersonate_callee`].
+    ImpostorNotCalled,
     /// `identify` returns the contact at an address.
     Identify,
     /// Frames of 0 to [`MAX_FRAME`](crate::MAX_FRAME) bytes arrive unchanged; larger ones never
@@ -131,10 +148,11 @@ pub enum Requirement {
 }
 
 impl Requirement {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Authentication,
         Self::WrongIdentityRefused,
         Self::ImpostorRefused,
+        Self::ImpostorNotCalled,
         Self::Identify,
         Self::FrameSizes,
         Self::ConcurrentRequests,
@@ -173,6 +191,7 @@ pub async fn run<F: Factory>(factory: &F) -> Result<(), Violation> {
             Requirement::Authentication => fixture.authentication().await,
             Requirement::WrongIdentityRefused => fixture.wrong_identity_refused().await,
             Requirement::ImpostorRefused => fixture.impostor_refused().await,
+            Requirement::ImpostorNotCalled => fixture.impostor_not_called().await,
             Requirement::Identify => fixture.identify().await,
             Requirement::FrameSizes => fixture.frame_sizes().await,
             Requirement::ConcurrentRequests => fixture.concurrent_requests().await,

@@ -74,6 +74,26 @@ impl Factory for Faulty {
         }
     }
 
+    async fn impersonate_callee(
+        &self,
+        claimed: PublicKey,
+        on_request: impl Fn() + Send + 'static,
+    ) -> Option<SocketAddr> {
+        let id = match self.1 {
+            Fault::CallsAnyKey => NodeId::from_public_key(&claimed),
+            _ => NodeId::default(),
+        };
+        let address = SocketAddr::from(([10, 0, 0, 4], 1));
+        let impostor = self.0.network.join(id, address);
+
+        tokio::spawn(async move {
+            while let Some(_request) = impostor.accept().await {
+                on_request();
+            }
+        });
+        Some(address)
+    }
+
     async fn restart(&self, node: Self::Transport, keypair: Keypair) -> Self::Transport {
         Planted::new(
             self.0.network.join(keypair.node_id(), node.local().address),
@@ -107,6 +127,7 @@ async fn each_fault_violates_its_requirement() {
             Some(Requirement::WrongIdentityRefused),
         ),
         (Fault::AcceptsAnyKey, Some(Requirement::ImpostorRefused)),
+        (Fault::CallsAnyKey, Some(Requirement::ImpostorNotCalled)),
         (Fault::IdentifiesItself, Some(Requirement::Identify)),
         (Fault::TruncatesFrames, Some(Requirement::FrameSizes)),
         (Fault::AnswersAnything, Some(Requirement::FrameSizes)),

@@ -1,5 +1,7 @@
 //! One check for each requirement of [`Transport`].
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -76,6 +78,45 @@ impl<F: Factory> Fixture<'_, F> {
         };
         let has_arrived = self.with_timeout("an impersonation", attempt).await?;
         ensure(!has_arrived, "a request arrived in the name of another key")
+    }
+
+    pub(super) async fn impostor_not_called(&self) -> Outcome {
+        let claimed = self.keys.next();
+        let has_arrived = Arc::new(AtomicBool::new(false));
+        let on_request = {
+            let has_arrived = has_arrived.clone();
+            move || has_arrived.store(true, Ordering::SeqCst)
+        };
+        let starting = self
+            .factory
+            .impersonate_callee(claimed.public(), on_request);
+        let Some(address) = self
+            .with_timeout("the start of an impostor", starting)
+            .await?
+        else {
+            return Ok(());
+        };
+        let to = Contact::new(claimed.node_id(), address);
+
+        let request = self.a.request(&to, numbered(1, 10));
+        let answer = self
+            .with_timeout("a request to an impostor", request)
+            .await?;
+        ensure(answer.is_err(), "a request to an impostor was answered")?;
+
+        // The second node has no memory of the failed dial.
+        let identifying = self.b.identify(&to.address);
+        let found = self
+            .with_timeout("identify at an impostor", identifying)
+            .await?;
+        ensure(
+            !has_arrived.load(Ordering::SeqCst),
+            "an impostor received a request",
+        )?;
+        ensure(
+            !found.is_ok_and(|found| found.id == to.id),
+            "identify returned the id that an impostor claims",
+        )
     }
 
     pub(super) async fn identify(&self) -> Outcome {

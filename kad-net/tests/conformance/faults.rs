@@ -22,6 +22,8 @@ pub(crate) enum Fault {
     IgnoresPeerId,
     /// Accepts the key that a peer claims without proof.
     AcceptsAnyKey,
+    /// Accepts the key that a callee claims without proof.
+    CallsAnyKey,
     /// `identify` returns the local contact for any address.
     IdentifiesItself,
     /// Frames end after 16 KiB.

@@ -2,13 +2,15 @@
 
 use std::net::{SocketAddr, UdpSocket};
 
-use kad_core::{Keypair, NetworkId, Parameters};
+use kad_core::{Keypair, PublicKey};
 use kad_net::conformance::{self, Factory};
 use kad_net::quic::{NodeAddress, QuicConfig, QuicTransport};
 use kad_net::{Transport as _, WireAddress as _};
+use kad_test_support::quic::{forged_credentials, key, network};
+
+use super::identity::server_with;
 
 struct Quic {
-    network: NetworkId,
     /// A port that is bound but never answers.
     silent: UdpSocket,
 }
@@ -16,7 +18,6 @@ struct Quic {
 impl Quic {
     fn new() -> Self {
         Self {
-            network: NetworkId::new("conformance", &Parameters::default()),
             silent: UdpSocket::bind(LOOPBACK).unwrap(),
         }
     }
@@ -26,18 +27,39 @@ impl Factory for Quic {
     type Transport = QuicTransport;
 
     async fn open(&self, keypair: Keypair) -> QuicTransport {
-        QuicTransport::bind(QuicConfig::new(keypair, self.network, vec![LOOPBACK])).unwrap()
+        QuicTransport::bind(QuicConfig::new(keypair, network(), vec![LOOPBACK])).unwrap()
     }
 
     async fn unused_address(&self) -> NodeAddress {
         self.silent.local_addr().unwrap().into()
     }
 
+    async fn impersonate_callee(
+        &self,
+        claimed: PublicKey,
+        on_request: impl Fn() + Send + 'static,
+    ) -> Option<NodeAddress> {
+        let server = server_with(forged_credentials(claimed, &key(1)));
+        let address = server.local_addr().unwrap();
+
+        tokio::spawn(async move {
+            while let Some(incoming) = server.accept().await {
+                let Ok(connection) = incoming.await else {
+                    continue;
+                };
+                if let Ok(_stream) = connection.accept_bi().await {
+                    on_request();
+                }
+            }
+        });
+        Some(address.into())
+    }
+
     async fn restart(&self, node: QuicTransport, keypair: Keypair) -> QuicTransport {
         let listen = node.local().address.sockets().to_vec();
         node.blackhole();
         node.close().await;
-        QuicTransport::bind(QuicConfig::new(keypair, self.network, listen)).unwrap()
+        QuicTransport::bind(QuicConfig::new(keypair, network(), listen)).unwrap()
     }
 }
 

@@ -9,6 +9,7 @@ use kad_net::quic::{BindError, KeyConflict, QuicConfig, QuicError, QuicTransport
 use kad_net::{Reply, Transport, TransportError, WireAddress};
 use kad_test_support::quic::*;
 use kad_test_support::{soon, wait_until};
+use rustls::sign::SingleCertAndKey;
 use tokio::net::UdpSocket;
 
 #[tokio::test]
@@ -105,12 +106,17 @@ async fn a_client_with_the_certificate_of_another_key_is_refused() {
 
 /// A QUIC server with the certificate of node 2, which signs with the key of node `signer`.
 pub(super) fn plain_server(signer: u8) -> quinn::Endpoint {
+    server_with(credentials(&key(2), &key(signer)))
+}
+
+/// A QUIC server with any credentials.
+pub(super) fn server_with(credentials: Arc<SingleCertAndKey>) -> quinn::Endpoint {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_no_client_auth()
-        .with_cert_resolver(credentials(&key(2), &key(signer)));
+        .with_cert_resolver(credentials);
     tls.alpn_protocols = vec![format!("nkad/15/{}", network()).into_bytes()];
     let tls = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
     let config = quinn::ServerConfig::with_crypto(Arc::new(tls));

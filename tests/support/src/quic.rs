@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kad_core::{Contact, Keypair, NetworkId, Parameters};
+use kad_core::{Contact, Keypair, NetworkId, Parameters, PublicKey};
 use kad_net::quic::{NodeAddress, QuicConfig, QuicError, QuicTransport};
 use kad_net::{Answer, Reply, Transport};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
@@ -80,6 +80,32 @@ pub fn client(key: Option<&Keypair>, alpn: &str) -> quinn::ClientConfig {
 pub fn credentials(claimed: &Keypair, signer: &Keypair) -> Arc<SingleCertAndKey> {
     let signer = rustls::crypto::ring::sign::any_supported_type(&certificate(signer).1).unwrap();
     Arc::new(CertifiedKey::new(vec![certificate(claimed).0], signer).into())
+}
+
+/// A certificate that `signer` has issued for the key `claimed`, and signatures of `signer`.
+pub fn forged_credentials(claimed: PublicKey, signer: &Keypair) -> Arc<SingleCertAndKey> {
+    let private_key = certificate(signer).1;
+    let signer = rustls::crypto::ring::sign::any_supported_type(&private_key).unwrap();
+    let issuer_key = rcgen::KeyPair::try_from(&private_key).unwrap();
+    let issuer = rcgen::Issuer::new(rcgen::CertificateParams::default(), issuer_key);
+    let certificate = rcgen::CertificateParams::default()
+        .signed_by(&SubjectKey(claimed), &issuer)
+        .unwrap();
+
+    Arc::new(CertifiedKey::new(vec![certificate.der().clone()], signer).into())
+}
+
+/// The public key in a certificate.
+struct SubjectKey(PublicKey);
+
+impl rcgen::PublicKeyData for SubjectKey {
+    fn der_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+
+    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+        &rcgen::PKCS_ED25519
+    }
 }
 
 /// The configuration of a plain client with any credentials.
