@@ -205,6 +205,11 @@ impl Entry {
         self.expiry <= now && !self.is_permanent()
     }
 
+    /// Whether this version is a tombstone in place of a value.
+    pub(crate) const fn deletes(&self, previous: &Self) -> bool {
+        self.is_tombstone && !previous.is_tombstone
+    }
+
     /// The bytes that count towards [`Limits::max_bytes`].
     pub(crate) fn counted_bytes(&self) -> u64 {
         if self.is_tombstone && self.never_expires() {

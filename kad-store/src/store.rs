@@ -265,7 +265,7 @@ impl Store {
     /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [quota](kad_core::limits::Quotas::admits) |
     /// | new, signed, and at most 2 KiB | the same, but it may use the reserve |
     /// | a later expiry, or a version that is not larger | a [quota for republications](kad_core::limits::Quotas::admits_republication) |
-    /// | a tombstone for a stored record | nothing |
+    /// | a tombstone for a stored record | nothing; it counts for the subnet of that record, not for its sender |
     /// | an entry of the [shared set](Self::with_shared_set) | nothing |
     ///
     /// Quotas apply only with [`Limits::has_quotas`], and not to this node.
@@ -457,7 +457,7 @@ impl Store {
         };
         let is_held = matches!(origin, Origin::Peer(_)) || old.is_some_and(|old| old.is_held);
         let is_protected = lease_ttl.is_none() && before.is_some_and(|before| before.is_protected);
-        let (entry, body) = match version {
+        let (mut entry, body) = match version {
             Version::New(raw) => {
                 let entry = Entry {
                     expiry: raw.expiry(),
@@ -494,6 +494,15 @@ impl Store {
         if body.is_none() && before == Some(entry) {
             return Ok(None);
         }
+
+        // A deletion passes no check of its sender's quota, so it must not move the record there.
+        if let Some(old) = old
+            && entry.deletes(&old)
+            && lease_ttl.is_none()
+        {
+            entry.source = old.source;
+        }
+
         let obsolete = match self.admit(&slot, before, &entry)? {
             Ok(obsolete) => obsolete,
             Err(full) => {

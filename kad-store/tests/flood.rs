@@ -2,13 +2,16 @@
 //! still get their quota.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use kad_core::limits::Source;
-use kad_core::record::Slot;
+use kad_core::record::{Slot, next_key_value};
 use kad_core::{
-    Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, UnixTime,
+    Announcement, Contact, Duration, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record,
+    Rules, UnixTime,
 };
 use kad_store::{Limits, MIN_COUNTED_BYTES, Put, Scan, Store};
+use proptest::prelude::*;
 
 const START: UnixTime = UnixTime::from_secs(1_800_000_000);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -37,8 +40,12 @@ struct Open {
 
 impl Open {
     fn new() -> Self {
+        Self::with_capacity(CAPACITY)
+    }
+
+    fn with_capacity(records: u64) -> Self {
         let limits = Limits::default()
-            .with_max_bytes(CAPACITY * MIN_COUNTED_BYTES)
+            .with_max_bytes(records * MIN_COUNTED_BYTES)
             .with_quotas(true);
         let mut store = Store::in_memory(limits);
         store.set_time(START);
@@ -74,6 +81,28 @@ impl Open {
     fn put_new(&mut self, source: Source) -> Option<Record> {
         let value = self.next_value();
         self.put(&value, source).then_some(value)
+    }
+
+    /// Writes the next version of a pair, or with `None` its deletion.
+    fn put_pair(&mut self, name: usize, value: Option<&[u8]>, source: Source) -> bool {
+        self.now = self.now + Duration::from_secs(1);
+        self.store.set_time(self.now);
+
+        let name = name.to_be_bytes();
+        let version = next_key_value(None, &name, value, DAY, &rules(), self.now);
+        let writer = Keypair::from_secret(&[1; 32]);
+        let record = Record::key_value(&writer, &version, &rules(), self.now).unwrap();
+        self.put(&record, source)
+    }
+
+    /// The number of records that count towards the quota of a source.
+    fn records_of(&mut self, source: Source) -> usize {
+        self.store.flush().unwrap();
+        let page = self.store.reader().scan(&Scan::all(1000)).unwrap();
+        page.records
+            .iter()
+            .filter(|record| record.source == source)
+            .count()
     }
 
     fn extend_ttl(&mut self, value: &Record, source: Source) -> bool {
@@ -161,6 +190,52 @@ fn two_subnets_that_take_over_each_others_records_cannot_fill_the_store() {
         open.extend_ttl(&value, second);
     }
     assert!(open.store.space(HONEST) > CAPACITY * MIN_COUNTED_BYTES / 20);
+}
+
+/// The two quotas of one subnet: for its own writes, and for the records that it passes on.
+fn sources_of_one_subnet() -> [Source; 2] {
+    let peer = Contact::new(NodeId::default(), SocketAddr::from(([66, 0, 0, 1], 4000)));
+    [Source::of(&peer), Source::passed_on_by(&peer)]
+}
+
+#[test]
+fn a_subnet_that_passes_on_the_deletions_of_its_own_pairs_gains_no_space() {
+    let [direct, passed_on] = sources_of_one_subnet();
+    let mut open = Open::with_capacity(100);
+
+    for name in 0..100 {
+        if open.put_pair(name, Some(b"x"), direct) {
+            assert!(open.put_pair(name, None, passed_on));
+        }
+    }
+
+    assert_eq!(open.store.usage().records, 38);
+    assert!(open.put_new(HONEST).is_some());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// Each pair gets the same sequence of versions, so any gain of that sequence adds up.
+    #[test]
+    fn no_sequence_of_writes_and_deletions_takes_a_subnet_beyond_an_equal_quota(
+        versions in prop::collection::vec((0..2_usize, any::<bool>()), 1..6),
+    ) {
+        let sources = sources_of_one_subnet();
+        let mut open = Open::with_capacity(30);
+
+        for name in 0..30 {
+            for &(sender, has_value) in &versions {
+                let value = has_value.then_some(b"x".as_slice());
+                open.put_pair(name, value, sources[sender]);
+            }
+        }
+
+        for source in sources {
+            prop_assert!(open.records_of(source) <= 15);
+        }
+        prop_assert!(open.put_new(HONEST).is_some());
+    }
 }
 
 #[test]

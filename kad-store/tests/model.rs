@@ -199,7 +199,7 @@ impl Model {
             (Verdict::Unchanged, Some(held)) => held.raw.clone(),
             _ => return verdict,
         };
-        let new = StoredRecord {
+        let mut new = StoredRecord {
             is_retained: false,
             slot,
             raw,
@@ -209,6 +209,9 @@ impl Model {
         };
         let is_removal =
             new.raw.is_tombstone() && held.as_ref().is_some_and(|held| !held.raw.is_tombstone());
+        if is_removal && lease_ttl.is_none() {
+            new.source = self.now[&slot].source;
+        }
         let needs_space = self.now.get(&slot) != Some(&new) && !is_removal;
         if needs_space && !self.has_space(&new, self.now.get(&slot)) {
             return Verdict::Full;

@@ -64,7 +64,7 @@ impl Store {
         let old = before.filter(|before| !before.has_expired(self.totals.now()));
         // A removal is never refused: a tombstone counts as no more than the record that it
         // replaces.
-        if new.is_tombstone && old.is_some_and(|old| !old.is_tombstone) {
+        if old.is_some_and(|old| new.deletes(&old)) {
             return Ok(Ok(Vec::new()));
         }
         // The shared set must reach a full node too, because its entries may free space there.
