@@ -28,6 +28,7 @@ mod repair;
 mod replication;
 mod requests;
 mod serving;
+mod slow_subnets;
 mod store;
 mod storing_nodes;
 mod timeouts;
@@ -41,6 +42,7 @@ use core::mem;
 
 use self::operations::Operations;
 use self::pongs::OtherKinds;
+use self::slow_subnets::RecentDelays;
 use self::store::PendingStoreOp;
 use self::timers::{Timer, Timers};
 use self::voters::Join;
@@ -95,6 +97,8 @@ pub struct Kademlia<A> {
     /// The deadline that the driver has; `None` if it has none, or if that has passed.
     deadline: Option<Instant>,
     timeouts: TimeoutEstimator,
+    /// `None` until a subnet has been slow.
+    recent_delays: Option<Box<RecentDelays>>,
     /// When a request that was queued for the uplink of this node last got through.
     uplink_progress: Instant,
     /// The time until which small requests may have to wait behind large requests.
@@ -154,6 +158,7 @@ impl<A: Address> Kademlia<A> {
             forwarding: None,
             write_limits: WriteLimits::new(REWRITE_BURST, config.tuning.rewrite_interval),
             clocks: Clocks::new(now.monotonic),
+            recent_delays: None,
             other_kinds: None,
             stats: Stats::default(),
             rng,

@@ -9,7 +9,8 @@
 //!
 //! A request without a response first becomes *late*: the lookup *hedges*, that is, asks another
 //! peer as well. Then it is *abandoned*: the lookup no longer waits for it, but still uses its
-//! *overdue* response. Finally it *fails*. `kademlia/timeouts.rs` has these deadlines.
+//! *overdue* response. Finally it *fails*. `kademlia/timeouts.rs` has these deadlines. Each
+//! subnet has a limited time as well (`lookup/delays.rs`).
 //!
 //! A lookup is done when the k closest candidates that have neither failed nor been abandoned have
 //! answered, and with several disjoint paths also the closest of each path, unless
@@ -28,6 +29,7 @@
 //!             └───── on_late(id), on_abandoned(id), on_failure(id) ┘
 //! ```
 
+mod delays;
 mod paths;
 mod progress;
 mod recent;
@@ -36,6 +38,7 @@ mod shortlist;
 
 use alloc::vec::Vec;
 
+pub(crate) use self::delays::{Delays, SlowSubnets};
 use self::paths::PathCheck;
 pub(crate) use self::recent::RecentHolders;
 pub(crate) use self::referrers::Referrers;
@@ -146,6 +149,10 @@ pub(crate) struct Lookup<A> {
     ahead: usize,
     /// The number of peers that were [skipped](Self::skip_non_storing).
     skipped: usize,
+    /// The times of its requests, which the caller measures.
+    pub(crate) delays: Delays,
+    /// Whether slow subnets are asked too, because the other subnets are not a quorum.
+    pub(crate) needs_all_subnets: bool,
 }
 
 /// The progress of one path.
@@ -180,6 +187,8 @@ impl<A: Address> Lookup<A> {
             is_asking_one: false,
             ahead: 0,
             skipped: 0,
+            delays: Delays::default(),
+            needs_all_subnets: false,
         };
         for seed in seeds {
             if config.max_paths > 1 {
@@ -379,6 +388,7 @@ impl<A: Address> Lookup<A> {
                 .insert(contact, referrer, path, Hint { rtt, depth });
             rtt = rtt.saturating_add(step);
         }
+        self.shortlist.limit_referrals(referrer);
         self.shortlist.settle();
         let after = self.shortlist.closest_on(path);
         let progress = after.is_some_and(|after| before.is_none_or(|before| after < before));
@@ -416,6 +426,37 @@ impl<A: Address> Lookup<A> {
     /// asked.
     pub(crate) fn defer(&mut self, id: NodeId) -> bool {
         self.end_request(id, State::Deferred).is_some()
+    }
+
+    /// Suspends the candidates that depend on these subnets, and resumes all other candidates.
+    pub(crate) fn set_slow_subnets(&mut self, slow: SlowSubnets) {
+        if !slow.is_empty() || !self.shortlist.slow.is_empty() {
+            self.shortlist.slow = slow;
+            self.shortlist.settle();
+        }
+    }
+
+    /// The candidates that have not failed, and that not only these subnets have named.
+    pub(crate) fn independent_of(&self, slow: &SlowSubnets) -> impl Iterator<Item = Contact<A>> {
+        let is_independent = |candidate: &&Candidate<A>| {
+            let address = candidate.address();
+            candidate.state != State::Failed
+                && address.is_some_and(|&(_, referrers)| !slow.contains_all(referrers))
+        };
+        self.shortlist
+            .iter()
+            .filter(is_independent)
+            .filter_map(|candidate| self.shortlist.contact(candidate))
+    }
+
+    /// Whether any candidate is suspended.
+    pub(crate) fn has_suspended_candidates(&self) -> bool {
+        self.shortlist.count(&[State::Suspended]) > 0
+    }
+
+    /// Whether the subnet of a peer has used up its time.
+    pub(crate) fn is_slow(&self, peer: &Contact<A>) -> bool {
+        self.shortlist.slow.contains(&peer.address)
     }
 
     /// Deferred peers may be asked.
@@ -547,7 +588,12 @@ impl<A: Address> Lookup<A> {
         match candidate.state {
             State::Waiting => path.pending = path.pending.saturating_sub(1),
             State::Late | State::Abandoned => {}
-            State::New | State::Deferred | State::Answered | State::Refused | State::Failed => {
+            State::New
+            | State::Deferred
+            | State::Suspended
+            | State::Answered
+            | State::Refused
+            | State::Failed => {
                 return None;
             }
         }

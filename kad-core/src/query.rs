@@ -34,7 +34,7 @@ pub(crate) use self::single::SingleRequest;
 pub(crate) use self::store::{StoreReason, StoreTask};
 use self::trace::Trace;
 use self::transfer_times::TransferTimes;
-use crate::driver::config::QUERY_TIMEOUT;
+use crate::driver::config::{QUERY_TIMEOUT, RequestTimeouts};
 use crate::lookup::{Lookup, Referrers};
 use crate::protocol::message::{MAX_CLOSER, Response};
 use crate::query::outcome::QueryStats;
@@ -365,6 +365,30 @@ impl<A: Address> Query<A> {
             Task::Publish(_) | Task::AntiEntropy(_) | Task::Census(_) | Task::IncomingOffer(_) => {
                 false
             }
+        }
+    }
+
+    /// Whether it is a read or a write that would have no quorum if it ended now.
+    pub(crate) fn lacks_votes(&self) -> bool {
+        match (&self.task, &self.lookup) {
+            (Task::FindValue(task), Some(lookup)) => task.lacks_votes(lookup),
+            (Task::Store(task), Some(lookup)) => !task.has_majority(lookup),
+            _ => false,
+        }
+    }
+
+    /// The time after which it stops waiting for a single slow subnet; `None` for transfers and for
+    /// calls, which may take long at an honest peer, and if its quorum needs that subnet.
+    pub(crate) fn timeout_for_slow_subnet(&self, timeouts: &RequestTimeouts) -> Option<Duration> {
+        let lookup = self.lookup.as_ref().filter(|_| self.has_fixed_deadline())?;
+        match &self.task {
+            _ if self.lacks_votes() => None,
+            Task::FindValue(task) if task.relies_on_slow_holders(lookup) => None,
+            Task::FindValue(task) if task.has_result(lookup) => Some(Duration::ZERO),
+            Task::Store(task) if task.is_swap() => Some(Duration::ZERO),
+            Task::Store(_) => Some(timeouts.store_floor),
+            Task::FindValue(_) | Task::FindNode(_) | Task::Bootstrap(_) => Some(timeouts.initial),
+            _ => None,
         }
     }
 

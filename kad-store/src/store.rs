@@ -295,7 +295,7 @@ impl Store {
         // cannot read it any more, so it must not stop the application.
         let is_local = matches!(
             put.origin,
-            Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN)
+            Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN) | Origin::ReadRepair(_)
         );
         let is_hidden =
             |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
@@ -315,14 +315,14 @@ impl Store {
             (Verdict::Unchanged, Some(old), Origin::Lease { .. } | Origin::Republished { .. }) => {
                 Version::Stored(old.entry, old.entry.expiry)
             }
-            (Verdict::Unchanged, Some(_), Origin::Peer(_)) => {
+            (Verdict::Unchanged, Some(_), Origin::Peer(_) | Origin::ReadRepair(_)) => {
                 return self.hold(slot).map(|()| verdict);
             }
             _ => return Ok(verdict),
         };
         let old_version = old.and_then(|old| old.raw.as_ref());
         let is_overwritten = slot.kind == Kind::KeyValue
-            && matches!(put.origin, Origin::Peer(_))
+            && matches!(put.origin, Origin::Peer(_) | Origin::ReadRepair(_))
             && old_version.is_some_and(|old| ends_lease(old, put.record));
         let is_read_repair =
             is_local && old_version.and_then(RawRecord::author) != put.record.author();
@@ -449,13 +449,20 @@ impl Store {
             }
             // A peer never delays the republishing of a lease, and a version that expires sooner
             // advances it.
-            (Origin::Peer(_), Some((leased, old))) if requested < old.expiry => {
+            (Origin::Peer(_) | Origin::ReadRepair(_), Some((leased, old)))
+                if requested < old.expiry =>
+            {
                 (Some(leased), old.due.min(now + ttl / 2), Source::UNKNOWN)
             }
-            (Origin::Peer(_), Some((leased, old))) => (Some(leased), old.due, Source::UNKNOWN),
-            (Origin::Peer(source), None) => (None, UnixTime::default(), source),
+            (Origin::Peer(_) | Origin::ReadRepair(_), Some((leased, old))) => {
+                (Some(leased), old.due, Source::UNKNOWN)
+            }
+            (Origin::Peer(source) | Origin::ReadRepair(source), None) => {
+                (None, UnixTime::default(), source)
+            }
         };
-        let is_held = matches!(origin, Origin::Peer(_)) || old.is_some_and(|old| old.is_held);
+        let is_held = matches!(origin, Origin::Peer(_) | Origin::ReadRepair(_))
+            || old.is_some_and(|old| old.is_held);
         let is_protected = lease_ttl.is_none() && before.is_some_and(|before| before.is_protected);
         let (mut entry, body) = match version {
             Version::New(raw) => {

@@ -294,3 +294,17 @@ fn a_flood_of_providers_displaces_none_and_leaves_space_for_other_subnets() {
         .scan(&Scan::slots_of(key, Kind::Provider, None, 1000));
     assert_eq!(page.unwrap().records.len(), 50);
 }
+
+#[test]
+fn a_read_repair_uses_the_quota_of_the_holder_that_has_sent_the_record() {
+    let mut open = Open::with_capacity(100);
+    let holder = Source::new(2);
+    for _ in 0..100 {
+        let value = open.next_value();
+        let mut put = Put::sent_by(&value, holder);
+        put.origin = kad_core::driver::Origin::ReadRepair(holder);
+        open.store.put(put).unwrap();
+    }
+    assert_eq!(open.records_of(holder), 37);
+    assert_eq!(open.records_of(Source::UNKNOWN), 0);
+}

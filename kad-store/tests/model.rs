@@ -181,6 +181,7 @@ impl Model {
         let (lease_ttl, due, source) = match (put.origin, lease) {
             (Origin::Republished { .. }, None) => return Verdict::Unchanged,
             (Origin::Peer(_), _) if verdict == Verdict::Unchanged => return verdict,
+            (Origin::ReadRepair(_), _) => unreachable!("the model does not read from peers"),
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
             (Origin::Peer(_), Some(lease)) if put.record.expiry() < lease.raw.expiry() => (
                 lease.lease_ttl,

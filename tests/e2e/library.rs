@@ -2,6 +2,7 @@
 
 mod addresses;
 mod admission;
+mod adversary;
 mod applications;
 mod bans;
 mod calls;

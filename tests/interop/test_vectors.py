@@ -271,6 +271,9 @@ class TestOrderOfHolders:
             assert [names[distance - 1] for distance in self.order(hosts)] == in_order.split()
             assert self.order(hosts, is_open=False) == [1, 2, 3, 4, 5, 6, 7]
 
+    def test_other_wide_subnets_come_first_but_no_subnet_gets_a_second_turn_before_the_others(self):
+        assert self.order(["11.0.1.1", "11.0.2.1", "11.0.3.1", "12.0.0.1", "12.0.0.2"]) == [1, 4, 2, 3, 5]
+
     def test_local_addresses_have_no_group_and_each_host_of_an_address_counts(self):
         assert self.order(["10.0.0.1", "10.0.0.2", "11.0.0.1"]) == [1, 2, 3]
         assert self.order(["11.0.0.1", "12.0.0.1 11.0.0.2", "12.0.0.2"]) == [1, 3, 2]

@@ -6,6 +6,7 @@ its measurements.
 
 import asyncio
 import contextlib
+import json
 import os
 import re
 import time
@@ -13,7 +14,7 @@ import time
 import pytest
 
 from attackers.internet import SERVER, Internet, scenario
-from attackers.peers import Peer
+from attackers.peers import Node, Peer, node
 from attackers.stores import held
 from attackers.swarm import Swarm, ids_next_to
 from lab.nodes import NETWORK as NAME
@@ -67,12 +68,12 @@ async def files_survive(honest: int, hosts: list[str], verdict: Verdict, is_aime
         identities = [] if is_aimed else [Identity() for _ in range(HOSTILE_IDS)]
         for content in contents if is_aimed else []:
             # These chunks are farthest from the honest nodes, and need the fewest key generations.
-            keys = sorted(chunk_keys(content), key=lambda key: min(distance(node, key) for node in ids))
+            keys = sorted(chunk_keys(content), key=lambda key: min(distance(each, key) for each in ids))
             for key in keys[-ATTACKED:]:
                 identities += ids_next_to(key, ids, HOSTILE_IDS // (FILES * ATTACKED))
         await swarm.start(identities, hosts)
-        for node, daemon in zip(ids, internet.daemons):
-            await swarm.introduce(node, daemon.v6 if ":" in hosts[0] else daemon.v4)
+        for each, daemon in zip(ids, internet.daemons):
+            await swarm.introduce(each, daemon.v6 if ":" in hosts[0] else daemon.v4)
 
         began = time.monotonic()
         stored = [await put(internet, home, content) for content in contents]
@@ -218,3 +219,67 @@ async def test_a_flood_from_60_subnets_removes_nothing_and_locks_no_sender_out()
     print(figures)
     assert lost == 0 and is_republished and late.unexpired(), figures
     assert refused["status"] != 0 and re.search("full|space", str(refused.get("detail"))), figures
+
+
+def wanting(request: wire.Request, peer: Peer) -> wire.Answer:
+    """The answers of a node that asks for the bytes of each offered value."""
+    match request:
+        case wire.Offer(values=values):
+            return wire.Stored([(Verdict.WANTED, 0)] * len(values))
+        case wire.Space():
+            return wire.FreeSpace(1 << 40, 1)
+    return node()(request, peer)
+
+
+async def at_daemon(internet: Internet, *arguments: str) -> str:
+    """Runs a command of the daemon whose data directory is `data`, and returns its output."""
+    data = ("--data", str(internet.directory / "data"))
+    process = await asyncio.create_subprocess_exec(
+        program("kad-node"), *arguments, *data, stdout=asyncio.subprocess.PIPE
+    )
+    output, _ = await process.communicate()
+    assert process.returncode == 0 or arguments[0] == "status", arguments
+    return output.decode()
+
+
+async def upload_seconds(is_distant: bool) -> float:
+    """The time of three uploads beside a recipient that is 150 ms late. A distant recipient is late in its handshake
+    too. Otherwise its delay looks like a queue of the uplink."""
+    with Internet(2, later=1) as internet:
+        writer = internet.start(*SERVER, "--data", str(internet.directory / "data"))
+        recipient = await Node(wanting).listen(ONE_ADDRESS[0])
+        recipient.delay_packets(0.15 if is_distant else 0)
+        await recipient.introduce(writer.v4)
+        await asyncio.sleep(2)
+        recipient.delay_packets(0 if is_distant else 0.15)
+
+        began = time.monotonic()
+        for _ in range(3):
+            await at_daemon(internet, "file", "put", internet.file("put", os.urandom(2_000_000)), "--ttl", "1h")
+        seconds = time.monotonic() - began
+        assert "slowest answers: 66.1.0.0/24" in await at_daemon(internet, "status")
+        return seconds
+
+
+@pytest.mark.long
+@scenario
+async def test_a_recipient_with_late_acknowledgements_does_not_stall_uploads() -> None:
+    control = await upload_seconds(is_distant=True)
+    attacked = await upload_seconds(is_distant=False)
+    print(f"6 MB took {control:.1f} s beside a distant peer, and {attacked:.1f} s beside late acknowledgements")
+    assert attacked < 2 * control
+
+
+@scenario
+async def test_a_daemon_warns_of_strangers_and_names_the_subnet_that_stores_most() -> None:
+    with Internet(0, later=1) as internet:
+        daemon = internet.start(*SERVER, "--data", str(internet.directory / "data"), "--metrics", "127.0.0.1:0")
+        assert daemon.errors.wait(lambda line: "any stranger may overwrite" in line, GENEROUS_SECONDS)
+
+        sender = Sender(await Peer.dial(daemon.v4, ONE_ADDRESS[0]), ttl=3600)
+        await sender.store([Immutable(os.urandom(30)) for _ in range(10)])
+
+        status = json.loads(await at_daemon(internet, "status", "--json"))
+        assert status["top_subnets"]["stored_bytes"] == [{"subnet": "66.1.0.0/24", "value": 10 * 2048}]
+        assert "most stored: 66.1.0.0/24 (20.48 kB)" in await at_daemon(internet, "status")
+        assert daemon.metric('kad_subnet_stored_bytes{subnet="66.1.0.0/24"}') == 10 * 2048

@@ -198,6 +198,9 @@ pub enum Origin {
     /// without a lease. A leased slot stays leased, and its due time is not postponed. Only the
     /// lease of a key-value pair ends, with any other version.
     Peer(Source),
+    /// A read of this node has found newer versions at a peer. As with [`Peer`](Self::Peer), except
+    /// that the lease of an overwritten pair ends even if the store has no space for the new version.
+    ReadRepair(Source),
     /// This node leases the records.
     Lease {
         /// When they are due to be republished.

@@ -9,10 +9,11 @@
 //!
 //! Otherwise each record gets a [`Verdict`] from the first of these that refuses it:
 //!
-//! 1. verification, the deny list and the application's validator, before the core sees the record
-//!    (`kad-node/dht/src/storage/policy.rs`);
+//! 1. verification, before the core sees the record;
 //! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored
-//!    too many versions of the record lately (`limits/write_limits.rs`);
+//!    too many versions of the record lately (`limits/write_limits.rs`). The driver applies its deny
+//!    list and its validator (`kad-node/dht/src/storage/policy.rs`) between [`Kademlia::screen`] and
+//!    the final check;
 //! 3. the driver's writer thread: the disk has failed, or the deny list has changed meanwhile
 //!    (`kad-node/dht/src/storage/writer.rs`);
 //! 4. the store: the order of versions (`record/precedence.rs`), then space and quotas
@@ -25,8 +26,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::store::{Deferred, PendingStore, Purpose, refuse_permanent};
+use super::store::{Deferred, PendingStore, PendingStoreOp, Purpose, refuse_permanent};
 use super::voters::Records;
+use crate::driver::output::Origin;
 use crate::limits::quotas::is_within_quota;
 use crate::limits::source::Source;
 use crate::protocol::message::{
@@ -37,7 +39,9 @@ use crate::record::{ReplicaClass, Slot};
 use crate::replication::summary::{Fingerprint, MAX_COMPARED, Segment, is_shared_set};
 use crate::replication::{IncomingOffer, OfferedValue, holders};
 use crate::routing::density::NetworkSize;
-use crate::{Address, Contact, Key, Kind, NetworkKind, ReplyId, StoreOp, StoreReply, Verdict};
+use crate::{
+    Address, Contact, Instant, Key, Kind, NetworkKind, Now, ReplyId, StoreOp, StoreReply, Verdict,
+};
 
 /// A node is not near a key if 8 times k nodes are expected to be closer.
 const NOT_NEAR_FACTOR: u64 = 8;
@@ -54,14 +58,14 @@ const MAX_OFFERS_PER_PEER: usize = MAX_OFFERS / 2;
 
 impl<A: Address> Kademlia<A> {
     /// Why a request is refused as a whole, if it is.
-    pub(super) fn rejection(&self, request: &Request) -> Option<Rejection> {
+    pub(super) fn rejection(&self, from: &Contact<A>, request: &Request) -> Option<Rejection> {
         let malformed_unless = |is_valid: bool| (!is_valid).then_some(Rejection::Malformed);
         match request {
             // Also a PING, as a PONG is a sign of server mode. The peer removes this node from its
             // table.
             _ if self.client_mode => Some(Rejection::ClientMode),
             Request::Ping | Request::FindNode { .. } | Request::Call(_) => None,
-            _ if self.is_store_busy() => Some(Rejection::Busy),
+            _ if self.is_store_busy(from) => Some(Rejection::Busy),
             Request::FindValue(_) => None,
             Request::Store { entries, .. } => {
                 malformed_unless((1..=MAX_RECORDS).contains(&entries.len()))
@@ -95,8 +99,34 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    pub(super) fn is_store_busy(&self) -> bool {
-        self.store_ops.len() >= self.config.tuning.max_pending_requests
+    /// Whether too many operations wait for the store. In an open network, each subnet has a quota
+    /// of them.
+    pub(super) fn is_store_busy(&self, from: &Contact<A>) -> bool {
+        let capacity = self.config.tuning.max_pending_requests;
+        let has_quota =
+            self.config.network_kind == NetworkKind::Open && from.address.subnets().is_some();
+        if has_quota && self.store_ops.len() >= capacity / 2 {
+            let requesters = self.store_ops.values().map(PendingStoreOp::requester);
+            return !is_within_quota(requesters, Source::of(from), capacity);
+        }
+        self.store_ops.len() >= capacity
+    }
+
+    /// Sets the [`refusal`](StoreEntry::refusal) of each entry of a STORE that this node refuses
+    /// whatever its value: the node stores nothing, is not near the key, or the key has exceeded its
+    /// rate limit.
+    ///
+    /// A driver with an expensive validator calls this first, and validates only the other entries.
+    /// It then passes the whole request to [`handle`](Self::handle).
+    pub fn screen(&mut self, now: Now, from: &Contact<A>, entries: &mut [StoreEntry]) {
+        let size = self.density().lower_bound();
+        let mut admitted = Vec::new();
+        for (index, entry) in entries.iter_mut().enumerate() {
+            match self.admit(entry, Source::of(from), &admitted, size, now.monotonic) {
+                Ok(slot) => admitted.push((index, slot)),
+                Err(verdict) => entry.refusal = Some(verdict),
+            }
+        }
     }
 
     pub(super) fn on_store_request(
@@ -122,8 +152,14 @@ impl<A: Address> Kademlia<A> {
         };
         let mut writes = Vec::with_capacity(entries.len());
         for (index, entry) in entries.into_iter().enumerate() {
-            match self.admit(&entry, source, &pending.admitted, size) {
+            match self.admit(&entry, source, &pending.admitted, size, self.now.monotonic) {
                 Ok(slot) => {
+                    if let (Kind::Immutable, Ok(record)) = (slot.kind, &entry.record) {
+                        let replicas = self.config.replicas(record.replicas());
+                        self.forwarding
+                            .get_or_insert_default()
+                            .grant(slot.key, replicas);
+                    }
                     pending.admitted.push((index, slot));
                     writes.push(entry);
                 }
@@ -140,7 +176,7 @@ impl<A: Address> Kademlia<A> {
         } else {
             source
         };
-        self.put_others(purpose, writes, quota);
+        self.put_others(purpose, writes, Origin::Peer(quota));
     }
 
     /// Decides whether an entry of a STORE goes to the store. The entries that were `admitted`
@@ -151,7 +187,11 @@ impl<A: Address> Kademlia<A> {
         source: Source,
         admitted: &[(usize, Slot)],
         size: Option<NetworkSize>,
+        now: Instant,
     ) -> Result<Slot, Verdict> {
+        if let Some(refusal) = entry.refusal {
+            return Err(refusal);
+        }
         let record = entry
             .record
             .as_ref()
@@ -159,18 +199,11 @@ impl<A: Address> Kademlia<A> {
         self.admit_key(record.key(), size)?;
         let slot = record.slot();
         if slot.kind == Kind::Immutable {
-            self.forwarding
-                .get_or_insert_default()
-                .grant(slot.key, self.config.replicas(record.replicas()));
             return Ok(slot);
         }
 
         let versions = admitted.iter().filter(|(_, other)| *other == slot).count();
-        if versions
-            < self
-                .write_limits
-                .available(&slot, source, self.now.monotonic)
-        {
+        if versions < self.write_limits.available(&slot, source, now) {
             Ok(slot)
         } else {
             Err(Verdict::RateLimited)
@@ -199,8 +232,8 @@ impl<A: Address> Kademlia<A> {
     ///   of fewer nodes refuses nothing, and neither does a node without samples of the size. A
     ///   writer that defends a key against Sybil nodes (`routing/density/sybil_defence.rs`) is
     ///   refused only if its own estimate is an eighth of `size`.
-    /// - This node knows k live storing contacts that are closer, in an open network in k subnets.
-    ///   So a network that has shrunk keeps its holders.
+    /// - This node knows k live storing contacts that are closer, in an open network in k wide
+    ///   subnets. So a network that has shrunk keeps its holders.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let own = self.local_id().distance(key);
         let k = self.config.k;
@@ -218,7 +251,7 @@ impl<A: Address> Kademlia<A> {
         let closer = closer
             .filter(|entry| entry.failures == 0)
             .map(|entry| entry.contact);
-        holders::count(closer, self.config.network_kind) >= k
+        holders::count_wide(closer, self.config.network_kind) >= k
     }
 
     /// The store has decided about the admitted entries of a STORE.

@@ -16,7 +16,7 @@ use core::num::NonZeroU64;
 
 use super::Kademlia;
 use crate::lookup::Referrers;
-use crate::routing::contact::Subnets;
+use crate::routing::contact::{HOST, NARROW, Subnets, Width};
 use crate::{Address, Contact};
 
 /// Contacts of one host that are dialled at a time for one referrer: people run a few nodes on one
@@ -31,11 +31,6 @@ const MAX_FAILURES_PER_HOST: usize = 5;
 /// Failed contacts of one subnet, within the same time, after which the subnet is not dialled
 /// for one referrer.
 const MAX_FAILURES_PER_SUBNET: usize = 20;
-
-/// One of the subnets of an address.
-type Prefix = fn(&Subnets) -> u64;
-const HOST: Prefix = |subnets| subnets.host;
-const SUBNET: Prefix = |subnets| subnets.narrow;
 
 /// Whether a contact may be dialled, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,7 +71,7 @@ impl<A: Address> Kademlia<A> {
         subnets: &Subnets,
         referrer: Option<NonZeroU64>,
     ) -> Dial {
-        let is_at = |address: &A, subnet: Prefix| {
+        let is_at = |address: &A, subnet: Width| {
             let mut others = address.all_subnets().into_iter().flatten();
             others.any(|other| subnet(&other) == subnet(subnets))
         };
@@ -92,29 +87,31 @@ impl<A: Address> Kademlia<A> {
             })
             .count()
         };
-        // Concurrent requests to one contact share its dial.
-        let is_at_limit = |subnet, of_any_referrer: bool, limit| {
-            let mut dialled = Vec::new();
-            for request in self.requests.values() {
-                if request.contact == *contact {
-                    return false;
-                }
-                if (of_any_referrer || is_referred(request.referrers))
-                    && is_at(&request.contact.address, subnet)
-                    && !self.is_in_table(&request.contact)
-                    && !dialled.contains(&&request.contact)
-                {
-                    dialled.push(&request.contact);
-                }
-            }
-            dialled.len() >= limit
-        };
 
-        if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(SUBNET) >= MAX_FAILURES_PER_SUBNET {
+        // Concurrent requests to one contact share its dial.
+        let mut in_subnet = Vec::new();
+        let mut at_host = Vec::new();
+        let mut is_dialled = false;
+        for request in self.requests.values() {
+            let other = &request.contact;
+            is_dialled |= other == contact;
+            if at_host.contains(&other) || !is_at(&other.address, NARROW) || self.is_in_table(other)
+            {
+                continue;
+            }
+            if !in_subnet.contains(&other) {
+                in_subnet.push(other);
+            }
+            if is_referred(request.referrers) && is_at(&other.address, HOST) {
+                at_host.push(other);
+            }
+        }
+        let is_at_limit =
+            at_host.len() >= MAX_DIALS_PER_HOST || in_subnet.len() >= MAX_DIALS_PER_SUBNET;
+
+        if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(NARROW) >= MAX_FAILURES_PER_SUBNET {
             Dial::Never
-        } else if is_at_limit(HOST, false, MAX_DIALS_PER_HOST)
-            || is_at_limit(SUBNET, true, MAX_DIALS_PER_SUBNET)
-        {
+        } else if is_at_limit && !is_dialled {
             Dial::Later
         } else {
             Dial::Now

@@ -315,6 +315,7 @@ impl<A: Address> Kademlia<A> {
     /// one call is bounded.
     pub(super) fn advance(&mut self, handle: Handle) {
         self.update_cluster_size(handle);
+        self.suspend_slow_subnets(handle);
         self.report_quorum(handle);
         while let Some(query) = self.queries.get_mut(handle) {
             match query.next() {
@@ -342,7 +343,7 @@ impl<A: Address> Kademlia<A> {
                     self.ask_store(Purpose::Query(handle), StoreOp::Reschedule { values, due });
                 }
                 QueryAction::PutOthers { entries, source } => {
-                    self.put_others(Purpose::Query(handle), entries, source);
+                    self.put_others(Purpose::Query(handle), entries, Origin::Peer(source));
                 }
                 QueryAction::Report(from, answer) => {
                     if let Some(query) = query.id {
@@ -367,7 +368,12 @@ impl<A: Address> Kademlia<A> {
                     self.stats.sybil_defences += u64::from(defence.is_first_part());
                     self.queries[handle].stats.met_sybil_cluster = true;
                     let target = defence.random_target(&mut self.rng);
-                    self.queries[handle].lookup = Some(self.write_lookup(target, self.config.k));
+                    let mut lookup = self.write_lookup(target, self.config.k);
+                    if let Some(previous) = self.queries[handle].lookup.take() {
+                        lookup.delays = previous.delays;
+                    }
+                    self.queries[handle].lookup = Some(lookup);
+                    self.suspend_slow_subnets(handle);
                 }
                 QueryAction::FindRegion(key) => {
                     let (region, lookup) = self.bulk_lookup(key);
@@ -381,7 +387,8 @@ impl<A: Address> Kademlia<A> {
                     self.queries[handle].lookup = Some(self.census_lookup(region));
                 }
                 QueryAction::AddKnownNodes => self.add_known_nodes(handle),
-                QueryAction::Wait => return,
+                QueryAction::Wait => return self.schedule_slow_subnet_check(handle),
+                QueryAction::Finish if self.resume_slow_subnets(handle) => {}
                 QueryAction::Finish if self.waits_for_recount(handle) => return,
                 QueryAction::Finish => return self.finish(handle),
             }
@@ -397,7 +404,15 @@ impl<A: Address> Kademlia<A> {
             self.send(contact, request, Some(handle));
         } else if dial == Dial::Later && query.defer(contact.id) {
             let retry = self.now.monotonic + DIAL_RETRY_DELAY;
-            self.timers.set(Timer::Query(handle), retry);
+            self.timers.set_by(Timer::Query(handle), retry);
+            if self.config.network_kind == NetworkKind::Open
+                && let Some(lookup) = &mut query.lookup
+            {
+                let referrers = referrers.unwrap_or_default();
+                lookup
+                    .delays
+                    .on_deferred(&contact.address, referrers, self.now.monotonic..retry);
+            }
         } else {
             self.stats.dials_limited += 1;
             query.discard_address(contact.id);
@@ -459,6 +474,7 @@ impl<A: Address> Kademlia<A> {
             lookup.resume();
         }
         self.advance(handle);
+        self.end_requests_of_slow_subnet(handle);
     }
 
     /// Abandons the requests of a bulk transfer to peers that are much slower than the others. The

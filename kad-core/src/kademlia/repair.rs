@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::store::Purpose;
 use super::voters::Records;
+use crate::driver::output::Origin;
 use crate::limits::source::Source;
 use crate::protocol::message::{MAX_RECORDS, StoreEntry};
 use crate::query::outcome::{Repaired, ReplicaCensus};
@@ -228,7 +229,7 @@ impl<A: Address> Kademlia<A> {
             && !records.is_empty()
         {
             let entries = records.into_iter().map(StoreEntry::from).collect();
-            self.put_others(Purpose::Redated, entries, Source::UNKNOWN);
+            self.put_others(Purpose::Redated, entries, Origin::Peer(Source::UNKNOWN));
         }
     }
 

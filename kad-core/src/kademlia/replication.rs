@@ -9,7 +9,7 @@ use super::store::Purpose;
 use crate::driver::config::MAX_REPUBLISHED_REGIONS;
 use crate::driver::input::{DueRecord, Leased};
 use crate::driver::output::Due;
-use crate::limits::source::Source;
+use crate::driver::output::Origin;
 use crate::lookup::Lookup;
 use crate::protocol::message::{MAX_RECORDS, StoreEntry};
 use crate::query::task::{NextRepublish, record_query};
@@ -247,10 +247,14 @@ impl<A: Address> Kademlia<A> {
     /// included. Peers are skipped if too many queries are running, so that fast reads do not
     /// accumulate repairs at slow holders; the next read makes up for it.
     pub(super) fn read_repair(&mut self, read: &FindValueTask<A>) {
-        let mut local = Vec::new();
         for repair in read.repairs() {
             if repair.is_local {
-                local.push(StoreEntry::from(repair.record.clone()));
+                let entries = alloc::vec![StoreEntry::from(repair.record.clone())];
+                self.put_others(
+                    Purpose::Refetched,
+                    entries,
+                    Origin::ReadRepair(repair.source),
+                );
             }
             if !repair.peers.is_empty()
                 && self.queries.len() < self.config.max_queries.saturating_mul(2)
@@ -259,9 +263,6 @@ impl<A: Address> Kademlia<A> {
                 let task = StoreTask::at(repair.record, repair.peers, &policy);
                 self.start(None, Task::Store(task), None);
             }
-        }
-        if !local.is_empty() {
-            self.put_others(Purpose::Refetched, local, Source::UNKNOWN);
         }
     }
 }

@@ -91,6 +91,7 @@ impl<A: Address> Kademlia<A> {
             is_to_client: false,
         });
         self.set_request_timer(handle);
+        self.measure_delay(handle);
         if let Some(query) = query.and_then(|query| self.queries.get_mut(query)) {
             query.requests.push(handle);
             query.stats.requests += 1;
@@ -122,6 +123,9 @@ impl<A: Address> Kademlia<A> {
             self.stats.unexpected_responses += 1;
             return;
         };
+        if let Some(delays) = self.delays_of(&request) {
+            delays.on_answered(handle, &request.contact.address);
+        }
         if let Err(end) = self.accept_response(&request, response, rtt) {
             self.fail_request(&request, end);
         }
@@ -157,7 +161,7 @@ impl<A: Address> Kademlia<A> {
         } else if !request.kind.waits_for_disk() {
             let expected =
                 TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
-            let elapsed = now.since(request.sent);
+            let elapsed = self.limit_sample(from, now.since(request.sent));
             self.timeouts.sample(elapsed, expected);
             if !request.is_probe() {
                 self.timeouts.sample_smoothed(elapsed);
@@ -305,6 +309,11 @@ impl<A: Address> Kademlia<A> {
         self.timers.clear(Timer::Request(handle));
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
             query.requests.retain(|&other| other != handle);
+        }
+
+        let now = self.now.monotonic;
+        if let Some(delays) = self.delays_of(&request) {
+            delays.on_ended(handle, now);
         }
         Some(request)
     }

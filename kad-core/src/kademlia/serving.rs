@@ -35,7 +35,7 @@ impl<A: Address> Kademlia<A> {
         if let Request::Forget { id } = request {
             self.on_forget_request(from.id, id);
         }
-        if let Some(reason) = self.rejection(&request) {
+        if let Some(reason) = self.rejection(&from, &request) {
             let response = self.reject(reason);
             return self.respond(reply_to, response);
         }
@@ -66,7 +66,7 @@ impl<A: Address> Kademlia<A> {
             Request::FindNode {
                 target,
                 peer_record,
-            } if !peer_record || self.is_store_busy() => {
+            } if !peer_record || self.is_store_busy(&from) => {
                 let closer = self.closer(target, &from);
                 let peer_record = None;
                 return self.respond(

@@ -30,6 +30,16 @@ pub(super) struct PendingStoreOp<A> {
     started: Instant,
 }
 
+impl<A: Address> PendingStoreOp<A> {
+    /// The subnet whose request waits for this operation; [`Source::UNKNOWN`] for this node.
+    pub(super) fn requester(&self) -> Source {
+        match &self.purpose {
+            Purpose::Serve(peer, ..) => Source::of(peer),
+            _ => Source::UNKNOWN,
+        }
+    }
+}
+
 /// What a store operation is for.
 #[derive(Debug)]
 pub(super) enum Purpose<A> {
@@ -88,12 +98,12 @@ impl<A: Address> Kademlia<A> {
         self.out.push(Output::Store { id, op });
     }
 
-    /// Writes records without leasing them. They count towards the quota of `source`.
+    /// Writes records without leasing them.
     pub(super) fn put_others(
         &mut self,
         purpose: Purpose<A>,
         mut entries: Vec<StoreEntry>,
-        source: Source,
+        origin: Origin,
     ) {
         // A stranger must not get space for good.
         if self.config.network_kind == NetworkKind::Open {
@@ -110,7 +120,7 @@ impl<A: Address> Kademlia<A> {
             self.set_maintenance_timer();
         }
 
-        self.put_records(purpose, entries, Origin::Peer(source));
+        self.put_records(purpose, entries, origin);
     }
 
     pub(super) fn put_records(

@@ -71,6 +71,9 @@ impl<A: Address> Kademlia<A> {
             if is_own_delay || !query.has_fixed_deadline() {
                 query.timeout_from = now;
             }
+            if is_response && let Some(lookup) = &mut query.lookup {
+                lookup.delays.on_answered(handle, &request.contact.address);
+            }
             if query.is_large_read() {
                 self.timeouts
                     .on_large_read_progress(now.since(request.sent));

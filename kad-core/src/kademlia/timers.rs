@@ -39,6 +39,17 @@ impl Timers {
         }
     }
 
+    /// Sets a deadline, unless the timer has an earlier deadline.
+    pub(super) fn set_by(&mut self, timer: Timer, at: Instant) {
+        if self
+            .deadlines
+            .get(&timer)
+            .is_none_or(|&current| at < current)
+        {
+            self.set(timer, at);
+        }
+    }
+
     /// Removes a deadline.
     pub(super) fn clear(&mut self, timer: Timer) {
         if let Some(at) = self.deadlines.remove(&timer) {

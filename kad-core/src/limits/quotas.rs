@@ -39,6 +39,13 @@ impl Quotas {
         self.total
     }
 
+    /// Each sender that holds anything, with its amount.
+    pub fn iter(&self) -> impl Iterator<Item = (Source, u64)> {
+        self.subnets
+            .iter()
+            .map(|(&source, &amount)| (Source::new(source), amount))
+    }
+
     /// Whether a subnet gets `amount` for a new record. The first record of a subnet only has to
     /// fit.
     #[must_use]
@@ -63,8 +70,11 @@ impl Quotas {
         capacity: u64,
     ) -> bool {
         let held = self.held_by(source);
-        // What a subnet has passed on must not shrink the equal quota of its own records.
-        let others = self.subnets.len() as u64 - u64::from(self.held_by(source.counterpart()) > 0);
+        // What a subnet has passed on must not shrink the equal quota of its own records. But it
+        // counts if the subnet moves a record between its two sources.
+        let ignores_counterpart =
+            self.held_by(source.counterpart()) > 0 && previous != source.counterpart();
+        let others = self.subnets.len() as u64 - u64::from(ignores_counterpart);
         let subnets = others + u64::from(held == 0) + u64::from(source != previous);
         source.is_unknown()
             || held.saturating_add(amount) <= capacity / subnets

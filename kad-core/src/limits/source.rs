@@ -1,7 +1,8 @@
 //! The senders of records, grouped by address.
 
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use crate::limits::access::Subnet;
 use crate::routing::contact::Subnets;
 use crate::{Address, Contact, NodeId};
 
@@ -38,7 +39,7 @@ impl Source {
     #[must_use]
     pub fn of<A: Address>(peer: &Contact<A>) -> Self {
         match peer.address.subnets() {
-            Some(subnets) => Self(subnets.narrow),
+            Some(subnets) => Self(subnets.narrow & !PASSED_ON),
             None => Self::of_id(peer.id),
         }
     }
@@ -47,7 +48,7 @@ impl Source {
     #[must_use]
     pub const fn of_id(peer: NodeId) -> Self {
         let [a, b, c, d] = peer.to_key().to_limbs();
-        Self(UNGROUPED | (a ^ b ^ c ^ d))
+        Self(UNGROUPED | (a ^ b ^ c ^ d) & !PASSED_ON)
     }
 
     /// A host as a sender: its IPv4 address or its IPv6 /64.
@@ -65,6 +66,23 @@ impl Source {
     #[must_use]
     pub fn passed_on_by<A: Address>(peer: &Contact<A>) -> Self {
         Self::of(peer).counterpart()
+    }
+
+    /// Whether the sender of a record has [passed it on](Self::passed_on_by).
+    #[must_use]
+    pub const fn is_passed_on(self) -> bool {
+        self.0 & PASSED_ON != 0
+    }
+
+    /// The IPv4 /24 or IPv6 /48 of the sender of a record; `None` if it has no public address.
+    #[must_use]
+    pub fn to_subnet(self) -> Option<Subnet> {
+        // The top byte is the marker of `Subnets`.
+        match (self.0 & !PASSED_ON) >> 56 {
+            0x05 => Subnet::new(Ipv4Addr::from_bits((self.0 << 8) as u32).into(), 24),
+            0x07 => Subnet::new(Ipv6Addr::from_bits(u128::from(self.0) << 80).into(), 48),
+            _ => None,
+        }
     }
 
     /// The other of the two senders of a subnet.
@@ -122,6 +140,20 @@ mod tests {
             source(1, "[2001:db8:1::1]:1"),
             source(2, "[2001:db8:1:2::1]:1")
         );
+    }
+
+    #[test]
+    fn both_sources_of_a_public_peer_name_its_subnet() {
+        for (address, subnet) in [
+            ("8.8.9.8:1", "8.8.9.0/24"),
+            ("[2a00:db8:1:2::1]:1", "2a00:db8:1::/48"),
+            ("10.0.0.1:1", "none"),
+        ] {
+            let direct = source(u64::MAX, address);
+            assert!(!direct.is_passed_on() && direct.counterpart().is_passed_on());
+            assert_eq!(direct.to_subnet(), subnet.parse().ok());
+            assert_eq!(direct.counterpart().to_subnet(), subnet.parse().ok());
+        }
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! The progress of a lookup: its results so far, and the responses that are still missing. Reads
 //! and writes use it to end before their lookup does.
 
+use alloc::vec::Vec;
+
 use super::shortlist::{Candidate, State};
 use super::{Lookup, MIN_LATE_PEERS};
 use crate::replication::summary::Prefix;
-use crate::{Address, Contact, Distance, NodeId};
+use crate::{Address, Contact, Distance, NetworkKind, NodeId};
 
 impl<A: Address> Lookup<A> {
     /// The closest peers that have answered, closest first, at most [`LookupConfig::results`].
@@ -21,10 +23,18 @@ impl<A: Address> Lookup<A> {
         answered.take(self.config.results)
     }
 
-    /// The known peers that have neither failed nor refused, whether they were asked or not.
+    /// The known peers that have neither failed nor refused, whether they were asked or not. A late
+    /// peer that only slow subnets have named is likely made up, and must not raise a quorum.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = Contact<A>> + '_ {
+        let may_exist = |candidate: &&Candidate<A>| {
+            candidate.state != State::Late
+                || candidate
+                    .address()
+                    .is_some_and(|&(_, referrers)| !self.shortlist.slow.contains_all(referrers))
+        };
         self.shortlist
             .live()
+            .filter(may_exist)
             .filter_map(|candidate| self.shortlist.contact(candidate))
     }
 
@@ -34,10 +44,47 @@ impl<A: Address> Lookup<A> {
         self.shortlist.live().map(|candidate| candidate.distance)
     }
 
+    /// The distance of the first live candidate of each subnet. Further candidates of a subnet come
+    /// after all other subnets, so they cannot hide a node.
+    pub(crate) fn candidate_subnets(&self) -> impl Iterator<Item = Distance> {
+        self.one_for_each_subnet(self.shortlist.live())
+    }
+
+    /// The distance of the first result of each subnet.
+    pub(crate) fn result_subnets(&self) -> impl Iterator<Item = Distance> {
+        self.one_for_each_subnet(self.answered())
+    }
+
+    /// Outside an open network, each candidate is a subnet of its own.
+    fn one_for_each_subnet<'a>(
+        &'a self,
+        candidates: impl Iterator<Item = &'a Candidate<A>>,
+    ) -> impl Iterator<Item = Distance> {
+        let mut seen = Vec::new();
+        candidates.filter_map(move |candidate| {
+            if self.config.order == NetworkKind::Open
+                && let Some(subnets) = candidate
+                    .address()
+                    .and_then(|(address, _)| address.subnets())
+            {
+                if seen.contains(&subnets.narrow) {
+                    return None;
+                }
+                seen.push(subnets.narrow);
+            }
+            Some(candidate.distance)
+        })
+    }
+
     /// The candidates that have neither failed nor refused, including abandoned candidates.
     pub(super) fn possible_results(&self) -> impl Iterator<Item = &Candidate<A>> {
         let candidates = self.shortlist.iter();
-        candidates.filter(|candidate| !matches!(candidate.state, State::Refused | State::Failed))
+        candidates.filter(|candidate| {
+            !matches!(
+                candidate.state,
+                State::Suspended | State::Refused | State::Failed
+            )
+        })
     }
 
     /// The closest peers whose responses are late, and not abandoned.
@@ -147,14 +194,17 @@ impl<A: Address> Lookup<A> {
             .count()
     }
 
-    /// The number of peers without an answer among the `count` closest. Beyond the results, only
-    /// peers near the target count.
-    pub(crate) fn unanswered(&self, count: usize) -> usize {
+    /// The peers without an answer among the `count` closest. Beyond the results, only peers near
+    /// the target count.
+    fn unanswered(&self, count: usize) -> impl Iterator<Item = &Candidate<A>> {
         let count = self.near_target(count).max(self.config.results);
         let closest = self.possible_results().take(count);
-        closest
-            .filter(|candidate| candidate.state != State::Answered)
-            .count()
+        closest.filter(|candidate| candidate.state != State::Answered)
+    }
+
+    /// The number of subnets that have an [unanswered](Self::unanswered) peer.
+    pub(crate) fn unanswered_subnets(&self, count: usize) -> usize {
+        self.one_for_each_subnet(self.unanswered(count)).count()
     }
 
     /// Whether each of the closest peers has answered or is late, and the results need no further
@@ -175,7 +225,7 @@ impl<A: Address> Lookup<A> {
     /// Whether the results are at least as many as the closest peers without an answer. This node
     /// is then not the cause of the missing responses.
     pub(crate) fn has_mostly_answers(&self) -> bool {
-        self.unanswered(self.config.results) <= self.answered().count()
+        self.unanswered(self.config.results).count() <= self.answered().count()
     }
 
     /// Whether at least as many peers have answered as are late. Fewer than four late peers do not

@@ -38,6 +38,14 @@ impl Referrers {
         self.0 == [None; 3]
     }
 
+    /// The subnet, if there is exactly one.
+    pub(crate) const fn sole(self) -> Option<u64> {
+        match self.0 {
+            [Some(subnet), None, _] => Some(subnet.get()),
+            _ => None,
+        }
+    }
+
     pub(crate) fn includes(self, subnet: NonZeroU64) -> bool {
         self.0.contains(&Some(subnet))
     }

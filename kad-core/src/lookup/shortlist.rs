@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::Referrers;
+use super::{Referrers, SlowSubnets};
 use crate::replication::holders;
 use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId};
 
@@ -16,6 +16,8 @@ pub(super) enum State {
     New,
     /// To be asked when another request has ended.
     Deferred,
+    /// Not to be asked while its subnet or its referrers are slow (`lookup/delays.rs`).
+    Suspended,
     Waiting,
     /// Waiting for longer than most responses take; does not count as a request in flight.
     Late,
@@ -31,7 +33,7 @@ pub(super) enum State {
 impl State {
     /// Whether the lookup continues as if the node did not exist.
     const fn is_out(self) -> bool {
-        matches!(self, Self::Abandoned | Self::Failed)
+        matches!(self, Self::Suspended | Self::Abandoned | Self::Failed)
     }
 }
 
@@ -58,11 +60,34 @@ pub(super) struct Hint {
     pub(super) depth: u8,
 }
 
-impl<A: PartialEq> Candidate<A> {
+impl<A: Address> Candidate<A> {
     /// Whether it was not asked at any address. Others are never dropped, or a peer could have them
     /// asked again.
     fn is_untried(&self) -> bool {
-        self.state == State::New && self.in_use == 0
+        matches!(self.state, State::New | State::Suspended) && self.in_use == 0
+    }
+
+    /// Moves a candidate that has yet to be asked to an address that depends on no slow subnet, or
+    /// else suspends it. A node that is looked up by its id is always asked.
+    fn avoid(&mut self, slow: &SlowSubnets) {
+        let is_unasked = matches!(self.state, State::New | State::Deferred | State::Suspended);
+        if !is_unasked || self.distance == Distance::ZERO {
+            return;
+        }
+
+        let untried = &mut self.addresses[usize::from(self.in_use)..];
+        let usable = untried.iter().flatten().position(|(address, referrers)| {
+            !slow.contains(address) && !slow.contains_all(*referrers)
+        });
+        let Some(usable) = usable else {
+            self.state = State::Suspended;
+            return;
+        };
+
+        untried.swap(0, usable);
+        if self.state == State::Suspended {
+            self.state = State::New;
+        }
     }
 
     /// Moves on to the next address; returns whether there is one.
@@ -136,6 +161,7 @@ pub(super) struct Shortlist<A> {
     candidates: Vec<Candidate<A>>,
     /// Whether the order differs from that by distance.
     is_reordered: bool,
+    pub(super) slow: SlowSubnets,
 }
 
 impl<A: Address> Shortlist<A> {
@@ -154,6 +180,7 @@ impl<A: Address> Shortlist<A> {
             reach,
             candidates: Vec::new(),
             is_reordered: false,
+            slow: SlowSubnets::NONE,
         }
     }
 
@@ -252,18 +279,57 @@ impl<A: Address> Shortlist<A> {
         });
     }
 
-    /// Restores the order, and drops the last untried candidates beyond the capacity.
+    /// Drops the farthest untried contacts of a referrer that alone has filled half of an overfull
+    /// list. Its made-up contacts would otherwise displace all other candidates for good.
+    pub(super) fn limit_referrals(&mut self, referrer: Referrers) {
+        let excess = self.candidates.len().saturating_sub(self.capacity);
+        if excess == 0 || referrer.is_empty() {
+            return;
+        }
+
+        let is_referred = |candidate: &Candidate<A>| {
+            let mut addresses = candidate.addresses.iter().flatten();
+            addresses.all(|&(_, referrers)| referrers == referrer)
+        };
+        let referred = self.iter().filter(|candidate| is_referred(candidate));
+        let above_half = referred.count().saturating_sub(self.capacity / 2);
+        for _ in 0..excess.min(above_half) {
+            let farthest = self
+                .iter()
+                .enumerate()
+                .filter(|(_, candidate)| candidate.is_untried() && is_referred(candidate))
+                .max_by_key(|(_, candidate)| candidate.distance);
+            let Some((index, _)) = farthest else { return };
+            self.candidates.remove(index);
+        }
+    }
+
+    /// Applies the slow subnets, restores the order, and drops the last untried candidates beyond
+    /// the capacity.
     pub(super) fn settle(&mut self) {
+        for candidate in &mut self.candidates {
+            if !self.slow.is_empty() || candidate.state == State::Suspended {
+                candidate.avoid(&self.slow);
+            }
+        }
+
         if self.kind == NetworkKind::Open {
             self.is_reordered = holders::sort(&mut self.candidates, self.kind, |candidate| {
                 (candidate.distance, candidate.ranked_address())
             });
         }
+
         while self.candidates.len() > self.capacity
-            && let Some(last) = self.iter().rposition(Candidate::is_untried)
+            && let Some(index) = self.first_to_drop()
         {
-            self.candidates.remove(last);
+            self.candidates.remove(index);
         }
+    }
+
+    fn first_to_drop(&self) -> Option<usize> {
+        self.iter()
+            .rposition(|candidate| candidate.state == State::Suspended && candidate.is_untried())
+            .or_else(|| self.iter().rposition(Candidate::is_untried))
     }
 
     /// Adds a contact, or an address of a known one.

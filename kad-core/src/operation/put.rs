@@ -519,10 +519,14 @@ impl<A: Address> Put<A> {
             return self.read_and_retry(cx);
         }
 
+        // A read has disproved the report of one subnet, which must not cause a further read.
+        let is_disproved =
+            self.has_false_report && stored.count.subnets.is_some() && stored.count.newer == 1;
         let next = self.record.version().saturating_add(1);
         let read = match reported_version(&stored) {
             _ if !self.record.kind().has_one_version() => return self.judge(stored, cx),
             _ if self.options.expected.is_some() => Read::All,
+            Some(_) if is_disproved => return self.judge(stored, cx),
             Some(reported) => Read::AtLeast(reported.max(next)),
             None if self.is_blind && relies_on_joining_nodes(&stored, cx) => Read::AtLeast(next),
             None => return self.judge(stored, cx),

@@ -163,6 +163,10 @@ pub struct StoreEntry<R = Record> {
     /// near it, so that a node also routes the writes of records that it does not accept.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub refused_key: Option<Key>,
+    /// The verdict, if [`Kademlia::screen`](crate::Kademlia::screen) has refused the entry. It is not
+    /// sent.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub refusal: Option<Verdict>,
     /// Store only if no later version is held; 0 for none. Each holder checks this independently.
     pub expected: Option<u64>,
 }
@@ -174,6 +178,7 @@ impl StoreEntry {
         Self {
             record: Ok(record),
             refused_key: None,
+            refusal: None,
             expected,
         }
     }
@@ -198,6 +203,7 @@ impl StoreEntry {
         Self {
             record,
             refused_key: refused.map(|raw| raw.derive_key()),
+            refusal: None,
             expected,
         }
     }
@@ -353,7 +359,6 @@ impl<A, R> Response<A, R> {
 /// What a response to FIND_VALUE proves about the records that it lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub enum Coverage {
     /// The node knows of no further record under the key.
     Full,
@@ -404,7 +409,6 @@ pub enum Found<R = Record> {
 /// Why a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub enum Rejection {
     /// A kind of request that the node does not support. The connection stays open.
     Unsupported,

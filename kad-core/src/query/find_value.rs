@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use self::digests::{Answer, Digests};
 use self::versions::{HolderSet, Versions};
+use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{Coverage, FindValue, Found, MAX_RECORDS, Request, Response, Want};
 use crate::query::outcome::{self, Holder};
@@ -71,6 +72,8 @@ pub(crate) struct ReadRepair<A> {
     pub(crate) peers: Vec<Contact<A>>,
     /// Whether this node is one of these holders.
     pub(crate) is_local: bool,
+    /// The subnet whose quota the local replica uses: the first that has sent the newest version.
+    pub(crate) source: Source,
 }
 
 #[derive(Debug)]
@@ -243,6 +246,31 @@ impl<A: Address> FindValueTask<A> {
         }
         self.is_widened = true;
         self.next(Some(lookup), true)
+    }
+
+    /// Whether the key has a list, and no timely holder has sent all of its pages.
+    pub(crate) fn relies_on_slow_holders(&self, lookup: &Lookup<A>) -> bool {
+        let is_slow = |holder: &Holder<A>| {
+            holder
+                .contact
+                .as_ref()
+                .is_some_and(|peer| lookup.is_slow(peer))
+        };
+        !self.unfinished.is_empty()
+            && !self.holders.is_empty()
+            && self.finished_holders().all(is_slow)
+    }
+
+    /// Whether the read needs a quorum, and has none yet.
+    pub(crate) fn lacks_votes(&self, lookup: &Lookup<A>) -> bool {
+        !self.has_enough_holders(lookup) && self.shortfall(lookup).is_some()
+    }
+
+    /// Whether the answers so far are a confirmed result. An immutable value or an announcement may
+    /// be at a single node, so its absence is not such a result.
+    pub(crate) fn has_result(&self, lookup: &Lookup<A>) -> bool {
+        let may_be_anywhere = matches!(self.request.kind, Kind::Immutable | Kind::Provider);
+        (!may_be_anywhere || !self.holders.is_empty()) && self.has_reliable_quorum(lookup)
     }
 
     /// The holders that have sent all their pages.
@@ -424,18 +452,24 @@ impl<A: Address> FindValueTask<A> {
         let has_versions = matches!(self.read, Read::Quorum | Read::AtLeast(_) | Read::All)
             && self.request.kind != Kind::Immutable;
         let limit = if has_versions { MAX_REPAIRS } else { 0 };
-        self.versions.outdated().take(limit).map(|(record, stale)| {
-            let holders = self.holders.iter().enumerate();
-            let mut stale = holders.filter(|(index, _)| stale.contains(*index));
-            let peers = stale
-                .clone()
-                .filter_map(|(_, holder)| holder.contact.clone());
-            ReadRepair {
-                record: record.clone(),
-                peers: peers.collect(),
-                is_local: stale.any(|(_, holder)| holder.contact.is_none()),
-            }
-        })
+        self.versions
+            .outdated()
+            .take(limit)
+            .map(|(record, sender, stale)| {
+                let sender = self.holders.get(sender).or_else(|| self.holders.last());
+                let sender = sender.and_then(|holder| holder.contact.as_ref());
+                let holders = self.holders.iter().enumerate();
+                let mut stale = holders.filter(|(index, _)| stale.contains(*index));
+                let peers = stale
+                    .clone()
+                    .filter_map(|(_, holder)| holder.contact.clone());
+                ReadRepair {
+                    record: record.clone(),
+                    peers: peers.collect(),
+                    source: sender.map_or(Source::UNKNOWN, Source::passed_on_by),
+                    is_local: stale.any(|(_, holder)| holder.contact.is_none()),
+                }
+            })
     }
 
     fn result(&self, lookup: &Lookup<A>, end: &QueryEnd) -> Result<outcome::Found<A>, QueryError> {
@@ -523,6 +557,9 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             return QueryAction::Finish;
         }
 
+        if !self.relies_on_slow_holders(lookup) {
+            self.pages.retain(|(holder, _)| !lookup.is_slow(holder));
+        }
         if !self.has_enough_subkeys()
             && let Some((holder, page)) = self.pages.pop()
         {

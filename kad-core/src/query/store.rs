@@ -25,7 +25,7 @@ use crate::record::{Kind, Record, Slot};
 use crate::replication::replicas::{Next, Payload, Replicas, needs_lease_first};
 use crate::replication::{PlacementPolicy, holders};
 use crate::routing::density::SybilDefence;
-use crate::{Address, Contact, Event, Key, NodeId, StoreReply};
+use crate::{Address, Contact, Event, Key, NetworkKind, NodeId, StoreReply};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
@@ -198,6 +198,20 @@ impl<A: Address> StoreTask<A> {
         self.is_contested
     }
 
+    pub(super) const fn is_swap(&self) -> bool {
+        self.expected.is_some()
+    }
+
+    /// Whether the write has a majority, once the local replica is written.
+    pub(super) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
+        let tally = self
+            .replicas
+            .tally(&self.voters, Some(lookup), true, |_| true);
+        let is_counted = self.local == LocalOp::Done && self.replicas.is_local_holder;
+        let local = usize::from(!is_counted && self.is_holder(lookup));
+        tally.votes(Vote::Yes) + local >= majority(tally.replication_factor())
+    }
+
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
         self.defence.is_probing()
             || lookup.may_hide_nodes() && self.defence.has_clustered_candidates(lookup)
@@ -251,16 +265,30 @@ impl<A: Address> StoreTask<A> {
     /// id, so the lookup rarely finds enough closer nodes to make the local replica a surplus.
     fn is_likely_holder(&self, lookup: &Lookup<A>) -> bool {
         self.policy.holder_id.is_some_and(|holder_id| {
-            let own = holder_id.distance(lookup.target());
+            let key = lookup.target();
+            let own = holder_id.distance(key);
             lookup.closest().filter(|other| *other < own).count() < self.wanted
+                || self.policy.kind == NetworkKind::Open
+                    && holders::local_rank(
+                        holder_id,
+                        key,
+                        lookup.candidates(),
+                        self.policy.kind,
+                        self.voters.subnets(),
+                    ) < self.wanted
         })
     }
 
     /// Whether this node is a holder beside the results of a finished lookup.
     fn is_holder(&self, lookup: &Lookup<A>) -> bool {
         self.policy.holder_id.is_some_and(|id| {
-            holders::local_rank(id, lookup.target(), lookup.results(), self.policy.kind)
-                < self.wanted
+            holders::local_rank(
+                id,
+                lookup.target(),
+                lookup.results(),
+                self.policy.kind,
+                self.voters.subnets(),
+            ) < self.wanted
         })
     }
 

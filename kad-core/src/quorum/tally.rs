@@ -1,7 +1,7 @@
 //! Counts the votes on one read or write. This is the only place that derives N, W and R, and that
 //! reduces the ids of a subnet to one vote.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::{Cause, Reason, ReplicaCount, Shortfall, majority, read_quorum, write_quorum};
@@ -94,6 +94,11 @@ impl Voters {
         if let Some((_, vote)) = self.peers.get_mut(&id) {
             *vote = Vote::No(reason);
         }
+    }
+
+    /// The number of subnets of the peers.
+    pub(crate) fn subnets(&self) -> usize {
+        BTreeSet::from_iter(self.peers.values().map(|&(subnet, _)| subnet)).len()
     }
 
     /// The peers whose requests have failed.

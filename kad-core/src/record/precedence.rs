@@ -80,7 +80,6 @@ pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Optio
 /// acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub enum Verdict {
     /// The record is on disk.
     Stored,

@@ -49,6 +49,12 @@ pub struct Subnets {
     pub host: u64,
 }
 
+/// Selects one of the subnets of an address.
+pub(crate) type Width = fn(&Subnets) -> u64;
+pub(crate) const WIDE: Width = |subnets| subnets.wide;
+pub(crate) const NARROW: Width = |subnets| subnets.narrow;
+pub(crate) const HOST: Width = |subnets| subnets.host;
+
 impl Subnets {
     /// The subnets of an IP address in global scope, `None` for loopback, private, link-local and
     /// unspecified ones.

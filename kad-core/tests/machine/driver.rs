@@ -144,6 +144,7 @@ impl Choices<'_> {
         let many = [0, 1, 1, 2, 65][self.below(5)];
         let entry = |choices: &mut Self| StoreEntry {
             refused_key: None,
+            refusal: None,
             record: match choices.below(4) {
                 0 => Err(RecordError::BadSignature),
                 _ => Ok(choices.record()),

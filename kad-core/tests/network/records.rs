@@ -274,6 +274,7 @@ fn a_read_repairs_holders_of_an_older_version() {
     // Only the closest has the second version.
     let entry = kad_core::protocol::StoreEntry {
         refused_key: None,
+        refusal: None,
         record: Ok(second.clone()),
         expected: None,
     };

@@ -46,6 +46,7 @@ fn holders(world: &Simulation, record: &Record) -> usize {
 pub(crate) fn insert_directly(world: &mut Simulation, node: u32, record: &Record) {
     let entry = StoreEntry {
         refused_key: None,
+        refusal: None,
         record: Ok(record.clone()),
         expected: None,
     };

@@ -98,7 +98,7 @@ impl TestStore {
             StoreOp::Compare { parts } => compared.extend(parts.iter().map(|part| part.0)),
             StoreOp::Put {
                 entries,
-                origin: Origin::Peer(_),
+                origin: Origin::Peer(_) | Origin::ReadRepair(_),
                 ..
             } => {
                 for entry in entries {

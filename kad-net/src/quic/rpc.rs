@@ -17,7 +17,7 @@ use super::frame::{FrameSender, PROGRESS_INTERVAL, ReadFrameError, read_frame, r
 use super::pool::ConnectionGuard;
 use super::rate_limit::RateLimit;
 use super::state::{QuicReply, TransportState};
-use super::uplink::{LARGE_FRAME, MIN_SLOW_TIMEOUT, SendError};
+use super::uplink::{LARGE_FRAME, MIN_SLOW_TIMEOUT, Recipient, SendError};
 use crate::transport::{Inbound, MAX_FRAME, Reply};
 
 /// The first byte of a stream with a DHT request.
@@ -92,8 +92,9 @@ pub(super) async fn request_with_progress(
     // request once a later stream is open (RFC 9000, section 3.2).
     let (permit, opened) = if uplink.is_paced(connection, size) {
         progress(false);
+        let recipient = Recipient::at(pooled.address.ip());
         let permit = uplink
-            .with_progress(uplink.acquire(), || progress(false))
+            .with_progress(uplink.acquire(recipient), || progress(false))
             .await;
         match connection.open_bi().now_or_never() {
             Some(opened) => (Some(permit), opened),

@@ -11,12 +11,20 @@
 //! no more credit. A peer that acknowledges nothing while others do blocks them for at most
 //! [`PEER_SILENCE_TIMEOUT`].
 //!
+//! One recipient must not slow the frames of other recipients (`uplink/recipients.rs`). So subnets
+//! take turns for the permit, and the window ignores congestion that only one subnet reports. A
+//! frame that takes much longer than the frames of other subnets leaves the window, and the
+//! congestion control of its connection paces the rest. A subnet sends one such frame at a time.
+//!
 //! Answers are left to the congestion control of their connection. Any peer can ask for one, and
 //! could otherwise fill the shared window, or shrink it with losses.
 
+mod recipients;
+
 use std::any::Any;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -25,8 +33,11 @@ use parking_lot::Mutex;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn::{Connection, SendStream, StoppedError, VarInt, WriteError};
 use quinn_proto::RttEstimator;
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::time::{sleep, timeout};
+
+pub(super) use self::recipients::Recipient;
+use self::recipients::{CongestionReport, Deliveries, Delivery};
 
 /// Frames with more bytes are paced. Two packets: messages of lookups have one or two.
 pub(super) const LARGE_FRAME: usize = 2400;
@@ -111,6 +122,7 @@ struct Window {
     round: Round,
     /// Smoothed delivery time of large frames; zero before the first.
     average_delivery: Duration,
+    report: Option<CongestionReport>,
 }
 
 /// Consecutive packets with a queuing delay above [`TARGET_DELAY`].
@@ -167,11 +179,31 @@ impl Window {
             delayed: None,
             round: Round::new(now),
             average_delivery: Duration::ZERO,
+            report: None,
         }
     }
 
     const fn available(&self) -> u64 {
         self.size.saturating_sub(self.in_flight)
+    }
+
+    /// Applies a measurement of one recipient, unless other recipients have disproved its congestion.
+    /// Returns whether it was applied.
+    fn measure(&mut self, from: Recipient, now: Instant, apply: impl FnOnce(&mut Self)) -> bool {
+        if self
+            .report
+            .is_some_and(|report| report.is_disproved_for(from, now))
+        {
+            return false;
+        }
+
+        let size = self.size;
+        let was_in_slow_start = self.in_slow_start;
+        apply(self);
+        if self.size < size || was_in_slow_start && !self.in_slow_start {
+            self.report = Some(CongestionReport::new(from));
+        }
+        true
     }
 
     /// Records the acknowledgement of `bytes` of large frames in a packet with this queuing delay.
@@ -269,6 +301,9 @@ pub(crate) struct Uplink {
     /// Wakes the holder of the permit when bytes have left the window.
     released: Notify,
     permit: tokio::sync::Mutex<()>,
+    /// Locked by the one frame of each recipient that waits for the permit, or is being written.
+    queues: Mutex<BTreeMap<Recipient, Weak<tokio::sync::Mutex<()>>>>,
+    deliveries: Mutex<Deliveries>,
     /// Bytes of large frames that peers have acknowledged.
     acknowledged: AtomicU64,
     /// Whether frames to this machine are paced as well.
@@ -284,6 +319,8 @@ impl Uplink {
             window: Mutex::new(Window::new(now)),
             released: Notify::new(),
             permit: tokio::sync::Mutex::default(),
+            queues: Mutex::default(),
+            deliveries: Mutex::default(),
             acknowledged: AtomicU64::new(0),
             limits_loopback,
             last_ack: Mutex::new(now),
@@ -302,11 +339,33 @@ impl Uplink {
     }
 
     /// Waits for the permit to send a large frame.
-    pub(super) async fn acquire(&self) -> SendPermit<'_> {
+    pub(super) async fn acquire(&self, recipient: Recipient) -> SendPermit<'_> {
+        let of_recipient = self.queue_of(recipient).lock_owned().await;
+        let is_slow = self.deliveries.lock().is_slow(recipient);
+        let shared = if is_slow {
+            None
+        } else {
+            Some(self.permit.lock().await)
+        };
+
         SendPermit {
             uplink: self,
-            _guard: self.permit.lock().await,
+            recipient,
+            of_recipient: Some(of_recipient),
+            shared,
         }
+    }
+
+    fn queue_of(&self, recipient: Recipient) -> Arc<tokio::sync::Mutex<()>> {
+        let mut queues = self.queues.lock();
+        queues.retain(|_, queue| queue.strong_count() > 0);
+
+        let queue = queues
+            .get(&recipient)
+            .and_then(Weak::upgrade)
+            .unwrap_or_default();
+        queues.insert(recipient, Arc::downgrade(&queue));
+        queue
     }
 
     /// Waits for the permit or for a transfer, and reports while peers acknowledge bytes. Those
@@ -359,77 +418,162 @@ impl Uplink {
 /// The exclusive right to write a large frame.
 pub(super) struct SendPermit<'a> {
     uplink: &'a Uplink,
-    _guard: tokio::sync::MutexGuard<'a, ()>,
+    recipient: Recipient,
+    of_recipient: Option<OwnedMutexGuard<()>>,
+    /// `None` if the frame has been written, or does not use the shared window.
+    shared: Option<tokio::sync::MutexGuard<'a, ()>>,
 }
 
 impl SendPermit<'_> {
     /// Writes `header` and `frame`, and waits until the peer has acknowledged all of it or is
     /// silent.
     pub(super) async fn send(
-        self,
+        mut self,
         connection: &Connection,
+        stream: &mut SendStream,
+        header: Bytes,
+        frame: Bytes,
+    ) -> Result<(), SendError> {
+        let bytes = frame.len();
+        let flow = Flow::of(connection, self.recipient);
+        let mut transfer = Transfer {
+            started: Instant::now(),
+            allowance: self
+                .uplink
+                .deliveries
+                .lock()
+                .allowance(self.recipient, bytes),
+            active: flow
+                .clone()
+                .filter(|_| self.shared.is_some())
+                .map(ActiveFrame::new),
+            flow,
+        };
+
+        self.write(&mut transfer, stream, header, frame).await?;
+        if transfer.active.is_some() {
+            self.pass_on();
+        }
+        // An error shows in `stopped`.
+        let _ = stream.finish();
+        let is_delivered = self.wait_for_ack(&mut transfer, stream).await;
+
+        let elapsed = transfer.started.elapsed();
+        if matches!(is_delivered, Ok(true) | Err(SendError::Slow)) {
+            let recipient = self.recipient;
+            self.uplink.deliveries.lock().insert(Delivery {
+                recipient,
+                bytes,
+                elapsed,
+            });
+        }
+        if is_delivered? {
+            if transfer.active.is_some() {
+                self.uplink.window.lock().on_delivered(elapsed);
+            } else {
+                self.uplink.acknowledged.fetch_add(bytes as u64, Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the next frame begin.
+    fn pass_on(&mut self) {
+        self.shared = None;
+        self.of_recipient = None;
+    }
+
+    async fn write(
+        &mut self,
+        transfer: &mut Transfer,
         stream: &mut SendStream,
         mut header: Bytes,
         mut frame: Bytes,
     ) -> Result<(), SendError> {
-        let uplink = self.uplink;
-        let started = Instant::now();
-        let mut permit = Some(self);
-        let active = ActiveFrame::new(connection);
         let mut stopped = std::pin::pin!(stream.stopped());
+        let mut overdue = std::pin::pin!(sleep(transfer.allowance));
         while !frame.is_empty() {
-            let granted = match &active {
-                Some(ActiveFrame(flow)) if permit.is_some() => tokio::select! {
+            let granted = match &transfer.active {
+                Some(ActiveFrame(flow)) if self.shared.is_some() => tokio::select! {
                     biased;
                     // A peer that has ended acknowledges nothing more, and others wait for the
                     // permit.
                     stopped = &mut stopped => return Err(stopped_error(stopped)),
-                    granted = uplink.grant(flow, frame.len()) => granted,
+                    () = &mut overdue => {
+                        transfer.active = None;
+                        self.shared = None;
+                        frame.len()
+                    }
+                    granted = self.uplink.grant(flow, frame.len()) => granted,
                 },
                 _ => frame.len(),
             };
+
             let mut parts = [std::mem::take(&mut header), frame.split_to(granted)];
             let mut write = std::pin::pin!(stream.write_all_chunks(&mut parts));
             match write.as_mut().now_or_never() {
                 Some(written) => written?,
                 None => {
                     // The peer grants no credit, so these bytes are not on the uplink.
-                    let had_permit = permit.take().is_some();
-                    if had_permit && let Some(ActiveFrame(flow)) = &active {
+                    if self.shared.is_some()
+                        && let Some(ActiveFrame(flow)) = &transfer.active
+                    {
                         flow.release(granted as u64);
                     }
+                    self.pass_on();
                     timeout(MIN_SLOW_TIMEOUT, write)
                         .await
                         .map_err(|_| SendError::Slow)??;
                 }
             }
         }
-        drop(permit);
-        // An error shows in `stopped`.
-        let _ = stream.finish();
+        Ok(())
+    }
+
+    /// Returns true once the peer has acknowledged the whole frame, and false if it is silent.
+    async fn wait_for_ack(
+        &self,
+        transfer: &mut Transfer,
+        stream: &SendStream,
+    ) -> Result<bool, SendError> {
+        let mut stopped = std::pin::pin!(stream.stopped());
         loop {
             match timeout(PEER_SILENCE_TIMEOUT / 2, &mut stopped).await {
-                Ok(Ok(None)) => {
-                    uplink.window.lock().on_delivered(started.elapsed());
-                    return Ok(());
-                }
+                Ok(Ok(None)) => return Ok(true),
                 Ok(stopped) => return Err(stopped_error(stopped)),
-                Err(_) if active.as_ref().is_none_or(|active| active.0.is_silent()) => {
-                    return Ok(());
-                }
-                Err(_) if uplink.window.lock().is_slow(started.elapsed()) => {
-                    return Err(SendError::Slow);
-                }
                 Err(_) => {}
+            }
+
+            let elapsed = transfer.started.elapsed();
+            if transfer.flow.as_ref().is_none_or(|flow| flow.is_silent()) {
+                return Ok(false);
+            }
+            if self.uplink.window.lock().is_slow(elapsed) {
+                return Err(SendError::Slow);
+            }
+            if elapsed > transfer.allowance {
+                transfer.active = None;
             }
         }
     }
+}
+
+/// The progress of one large frame.
+struct Transfer {
+    started: Instant,
+    /// How long the frame may use the shared window.
+    allowance: Duration,
+    /// `None` if the frame does not use the shared window.
+    active: Option<ActiveFrame>,
+    flow: Option<Arc<Flow>>,
 }
 
 /// The share of one connection in the window.
 #[derive(Debug)]
 struct Flow {
     uplink: Arc<Uplink>,
+    /// Set by the first large frame.
+    recipient: OnceLock<Recipient>,
     /// Unacknowledged bytes of large frames. Changed only under the lock of the window.
     in_flight: AtomicU64,
     /// Large frames that are being sent.
@@ -439,6 +583,16 @@ struct Flow {
 }
 
 impl Flow {
+    /// The flow of a connection on which a frame begins; `None` if the connection has another
+    /// congestion controller.
+    fn of(connection: &Connection, recipient: Recipient) -> Option<Arc<Self>> {
+        let controller = connection.congestion_state().into_any();
+        let flow = controller.downcast::<ReportingController>().ok()?.flow;
+        flow.recipient.get_or_init(|| recipient);
+        *flow.last_ack.lock() = Instant::now();
+        Some(flow)
+    }
+
     /// Whether the peer has not acknowledged anything for a while, although the uplink works.
     fn is_silent(&self) -> bool {
         let silent = self.last_ack.lock().elapsed();
@@ -457,10 +611,12 @@ impl Flow {
         self.uplink.released.notify_one();
     }
 
-    /// Whether this node sends the peer a large request. Other peers have no influence on the
-    /// window.
-    fn is_active(&self) -> bool {
-        self.frames.load(Relaxed) > 0
+    /// The recipient, while a frame to it uses the window. Other peers have no influence on the window.
+    fn active_recipient(&self) -> Option<Recipient> {
+        self.recipient
+            .get()
+            .copied()
+            .filter(|_| self.frames.load(Relaxed) > 0)
     }
 
     fn on_ack(&self, now: Instant, bytes: u64, delay: Duration, min_rtt: Duration) {
@@ -468,30 +624,37 @@ impl Flow {
         let processed_at = Instant::now();
         *self.last_ack.lock() = processed_at;
         *self.uplink.last_ack.lock() = processed_at;
-        if !self.is_active() {
+        let Some(recipient) = self.active_recipient() else {
             return;
-        }
+        };
+
         let mut window = self.uplink.window.lock();
         let released = self.in_flight.load(Relaxed).min(bytes);
         self.in_flight.fetch_sub(released, Relaxed);
         self.uplink.acknowledged.fetch_add(released, Relaxed);
-        window.on_ack(now, released, delay, min_rtt);
+        if delay <= TARGET_DELAY
+            && let Some(report) = &mut window.report
+        {
+            report.on_timely_packet(recipient, now);
+        }
+        let is_applied = window.measure(recipient, now, |window| {
+            window.on_ack(now, released, delay, min_rtt);
+        });
+        if !is_applied {
+            window.in_flight = window.in_flight.saturating_sub(released);
+        }
         drop(window);
         self.uplink.released.notify_one();
     }
 }
 
-/// A large frame that is being sent.
+/// A large frame that uses the window.
 struct ActiveFrame(Arc<Flow>);
 
 impl ActiveFrame {
-    /// `None` if the connection has another congestion controller.
-    fn new(connection: &Connection) -> Option<Self> {
-        let controller = connection.congestion_state().into_any();
-        let flow = controller.downcast::<ReportingController>().ok()?.flow;
+    fn new(flow: Arc<Flow>) -> Self {
         flow.frames.fetch_add(1, Relaxed);
-        *flow.last_ack.lock() = Instant::now();
-        Some(Self(flow))
+        Self(flow)
     }
 }
 
@@ -512,6 +675,7 @@ impl ControllerFactory for Uplink {
             flow: Arc::new(Flow {
                 uplink: self,
                 in_flight: AtomicU64::new(0),
+                recipient: OnceLock::new(),
                 frames: AtomicUsize::new(0),
                 last_ack: Mutex::new(now),
             }),
@@ -564,8 +728,9 @@ impl Controller for ReportingController {
     ) {
         self.inner
             .on_congestion_event(now, sent, is_persistent, lost_bytes);
-        if self.flow.is_active() {
-            self.flow.uplink.window.lock().on_loss(now, sent);
+        if let Some(recipient) = self.flow.active_recipient() {
+            let mut window = self.flow.uplink.window.lock();
+            window.measure(recipient, now, |window| window.on_loss(now, sent));
         }
     }
 
@@ -711,22 +876,40 @@ mod tests {
         assert!(delivered * 2 >= 1_250_000, "{delivered}");
     }
 
+    #[test]
+    fn repeated_losses_shrink_the_window_only_if_another_recipient_has_losses_too() {
+        let [lossy, other] = [1, 2].map(Recipient::Subnet);
+        let now = Instant::now();
+        let mut window = Window::new(now);
+        let shrinks = |window: &mut Window, recipient| {
+            let size = window.size;
+            window.measure(recipient, now, |window| window.on_loss(now, now));
+            window.size < size
+        };
+
+        assert!(shrinks(&mut window, lossy));
+        window.report.as_mut().unwrap().on_timely_packet(other, now);
+        assert!(!shrinks(&mut window, lossy));
+        assert!(shrinks(&mut window, other));
+        assert!(shrinks(&mut window, lossy));
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_waiting_request_reports_only_while_peers_acknowledge_bytes() {
         let uplink = Uplink::new(false);
         let reports = AtomicU64::new(0);
-        let first = uplink.acquire().await;
+        let first = uplink.acquire(Recipient::Subnet(1)).await;
         let others = async {
             tokio::time::sleep(PROGRESS_INTERVAL * 5 / 2).await;
             assert_eq!(reports.load(Relaxed), 0);
             drop(first);
         };
         let second = async {
-            let _turn = uplink.acquire().await;
+            let _turn = uplink.acquire(Recipient::Subnet(1)).await;
             uplink.acknowledged.fetch_add(1200, Relaxed);
             tokio::time::sleep(3 * PROGRESS_INTERVAL).await;
         };
-        let third = uplink.with_progress(uplink.acquire(), || {
+        let third = uplink.with_progress(uplink.acquire(Recipient::Subnet(1)), || {
             reports.fetch_add(1, Relaxed);
         });
         drop(tokio::join!(others, second, third));

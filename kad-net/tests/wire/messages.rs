@@ -158,6 +158,7 @@ fn entries() -> impl Strategy<Value = Vec<StoreEntry>> {
         (kind().prop_flat_map(record), option::of(any::<u64>())).prop_map(|(record, expected)| {
             StoreEntry {
                 refused_key: None,
+                refusal: None,
                 record: Ok(record),
                 expected,
             }
@@ -442,6 +443,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             let record = Record::immutable(b"", NOW + LONGEST, &rules(), NOW);
             let entry = StoreEntry {
                 refused_key: None,
+                refusal: None,
                 record,
                 expected: None,
             };

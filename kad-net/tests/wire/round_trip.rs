@@ -63,6 +63,7 @@ fn the_largest_messages_fit_into_a_frame() {
     let store = Request::Store {
         entries: vec![StoreEntry {
             refused_key: None,
+            refusal: None,
             record: Ok(record),
             expected: Some(u64::MAX),
         }],
@@ -113,6 +114,7 @@ fn messages_that_exceed_the_limits_of_the_core_are_not_encoded() {
     };
     let entry = StoreEntry {
         refused_key: None,
+        refusal: None,
         record: Ok(largest_record()),
         expected: None,
     };
@@ -123,6 +125,7 @@ fn messages_that_exceed_the_limits_of_the_core_are_not_encoded() {
     let error = kad_core::RecordError::Expired;
     let entry = StoreEntry {
         refused_key: None,
+        refusal: None,
         record: Err(error),
         expected: None,
     };
@@ -134,6 +137,7 @@ fn records_share_the_memory_of_their_frame() {
     let store = Request::Store {
         entries: vec![StoreEntry {
             refused_key: None,
+            refusal: None,
             record: Ok(largest_record()),
             expected: None,
         }],
@@ -154,6 +158,7 @@ fn an_immutable_record_is_sent_with_its_remaining_ttl() {
     let store = Request::Store {
         entries: vec![StoreEntry {
             refused_key: None,
+            refusal: None,
             record: Ok(record),
             expected: None,
         }],

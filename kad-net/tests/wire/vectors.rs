@@ -169,6 +169,7 @@ fn find(record: &Record) -> FindValue {
 fn entry(record: Record, expected: Option<u64>) -> StoreEntry {
     StoreEntry {
         refused_key: None,
+        refusal: None,
         record: Ok(record),
         expected,
     }

@@ -31,11 +31,13 @@ mod disk;
 mod engine;
 mod environment;
 mod error;
+mod fair_queue;
 pub mod identity;
 mod memory;
 mod node;
 mod peer;
 mod storage;
+mod subnet_stats;
 mod tasks;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -92,6 +94,7 @@ pub mod diagnostics {
         PeerContacts,
     };
     pub use crate::storage::StorageStats;
+    pub use crate::subnet_stats::TopSubnets;
 }
 
 /// The store of one node, its limits and its deny list: the types of [`Node::local_store`].

@@ -89,6 +89,7 @@ use crate::storage::hooks::AllStoreHooks;
 use crate::storage::policy::Policy;
 use crate::storage::saved_state::SavedState;
 use crate::storage::{Storage, StorageStats};
+use crate::subnet_stats::SubnetStats;
 use crate::tasks::{TaskGuard, Tasks};
 use crate::transport::NodeTransport;
 pub use kad_core::operation::{DEFAULT_TTL, PutOptions};
@@ -158,6 +159,7 @@ pub(super) struct Inner {
     pub(super) storage: Arc<Storage>,
     pub(super) reader: Reader,
     pub(super) repair_bytes: Arc<AtomicU64>,
+    pub(super) subnet_stats: Arc<SubnetStats>,
     pub(super) transport: Arc<NodeTransport>,
     /// `transport` with its concrete type, if it is QUIC.
     pub(super) quic: Option<Arc<QuicTransport>>,

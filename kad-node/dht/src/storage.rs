@@ -14,6 +14,7 @@ pub(super) mod policy;
 mod purge;
 pub(super) mod saved_state;
 pub(super) mod validator;
+mod waiting_bytes;
 mod writer;
 
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ use kad_core::protocol::StoreEntry;
 use kad_core::record::Slot;
 use kad_core::{Key, Record, RecordError, StoreReply, UnixTime};
 use kad_store::{CallMonitor, Meta, Prefetch, Store, StoreError};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use self::change_log::ChangeLog;
@@ -35,10 +36,12 @@ use self::health::Health;
 pub use self::health::StorageStats;
 use self::policy::Policy;
 pub(super) use self::purge::purge;
+use self::waiting_bytes::WaitingBytes;
 use self::writer::{Callback, Change, Write, Writer};
 use crate::environment::Environment;
 use crate::error::NodeError;
 use crate::storage::hooks::AllStoreHooks;
+use crate::subnet_stats::TopSubnets;
 use crate::tasks::Tasks;
 
 /// Writes that can wait for the writer. Further writes of peers are answered with
@@ -50,6 +53,9 @@ const MAX_WAITING_BYTES: usize = kad_store::MAX_BATCH_BYTES;
 
 /// The longest wait for the last flush. Acknowledged writes are durable without it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The longest wait for statistics that only the writer has.
+const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 type StoreChange<T> = Box<dyn FnOnce(&mut Writer) -> Result<T, StoreError> + Send>;
 
@@ -69,8 +75,7 @@ pub(super) struct StorageParts {
 /// The handle of the task that writes to the store.
 pub struct Storage {
     writes: mpsc::Sender<Write>,
-    /// A permit for each of [`MAX_WAITING_BYTES`].
-    waiting_bytes: Arc<Semaphore>,
+    waiting_bytes: Arc<WaitingBytes>,
     health: Arc<Health>,
     /// Whether the store has no backend, so that its calls never block.
     pub(super) is_in_memory: bool,
@@ -84,10 +89,11 @@ impl Storage {
     pub(super) fn start(parts: StorageParts, tasks: &Tasks) -> Self {
         let (writes, waiting) = mpsc::channel(MAX_WAITING);
         let (is_closing, closing) = watch::channel(false);
+        let has_quotas = parts.store.limits().has_quotas;
         let writer = Writer::new(parts);
         let storage = Self {
             writes,
-            waiting_bytes: Arc::new(Semaphore::new(MAX_WAITING_BYTES)),
+            waiting_bytes: WaitingBytes::new(MAX_WAITING_BYTES, has_quotas),
             health: writer.health.clone(),
             is_in_memory: writer.is_in_memory,
             is_closing,
@@ -161,8 +167,7 @@ impl Storage {
             .iter()
             .filter_map(|entry| entry.record.as_ref().ok());
         let bytes: usize = records.map(|record| record.as_bytes().len()).sum();
-        let bytes = bytes.min(MAX_WAITING_BYTES) as u32;
-        let Ok(permit) = self.waiting_bytes.clone().try_acquire_many_owned(bytes) else {
+        let Some(permit) = self.waiting_bytes.reserve(origin, bytes) else {
             self.health.count(|stats| stats.failures += 1);
             return false;
         };
@@ -219,6 +224,16 @@ impl Storage {
         done: impl FnOnce(StoreReply) + Send + 'static,
     ) -> bool {
         self.send(Write::Space(source, Box::new(done)))
+    }
+
+    /// The subnets with the most counted bytes; `None` if the writer hangs or has ended.
+    pub(crate) async fn largest_senders(&self) -> Option<TopSubnets> {
+        if self.is_unresponsive() {
+            return None;
+        }
+        let (answer, senders) = oneshot::channel();
+        self.writes.try_send(Write::LargestSenders(answer)).ok()?;
+        timeout(STATS_TIMEOUT, senders).await.ok()?.ok()
     }
 
     /// Whether [`expire`](Self::expire) has work, as of the last flush.

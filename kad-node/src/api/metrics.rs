@@ -1,5 +1,6 @@
 //! The metrics of the node, for Prometheus.
 
+use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use axum::extract::{MatchedPath, Request, State};
@@ -12,12 +13,12 @@ use nix::sys::time::TimeValLike as _;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use super::Api;
-use super::types::{Health, HealthState, Problem};
+use super::types::{Health, HealthState, Problem, TopSubnets};
 use crate::local_store::DiskSpace;
 use crate::{Node, NodeError};
 
@@ -174,6 +175,7 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
         "Refused records of peers, by reason",
         refusals,
     );
+    register_subnets(&mut registry, node.diagnostics().top_subnets().await.into());
     let Latencies { requests, queries } = &shared.latencies;
     registry.register(
         "kad_http_request_duration_seconds",
@@ -186,6 +188,27 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
         queries.clone(),
     );
     Ok(registry)
+}
+
+/// Adds at most three series to each metric. They are gauges, because subnets come and go.
+fn register_subnets(registry: &mut Registry, top: TopSubnets) {
+    #[rustfmt::skip]
+    let lists = [
+        ("kad_subnet_stored_bytes", "Bytes written by the subnets with the most", top.stored_bytes, 1.0),
+        ("kad_subnet_passed_on_bytes", "Bytes passed on in repairs by the subnets with the most", top.passed_on_bytes, 1.0),
+        ("kad_subnet_invalid_records", "Invalid records from the subnets with the most", top.invalid_records, 1.0),
+        ("kad_subnet_objections", "Requests refused by the subnets with the most", top.objections, 1.0),
+        ("kad_subnet_response_seconds", "Mean wait for the answers of the slowest subnets", top.response_time_ms, 1000.0),
+    ];
+    for (name, help, list, divisor) in lists {
+        let gauges = Family::<_, Gauge<f64, AtomicU64>>::default();
+        for figure in list {
+            gauges
+                .get_or_create(&[("subnet", figure.subnet)])
+                .set(figure.value as f64 / divisor);
+        }
+        registry.register(name, help, gauges);
+    }
 }
 
 fn cpu_seconds() -> Option<f64> {

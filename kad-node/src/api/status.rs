@@ -11,6 +11,7 @@ pub(super) use self::health::HealthCache;
 use super::Api;
 use super::types::{
     Contact, Health, HealthState, IgnoredAddress, Membership, Mode, NetworkKind, Status, Storage,
+    SubnetFigure, TopSubnets,
 };
 use crate::diagnostics::{NodeStats, StorageStats};
 use crate::local_store::DiskSpace;
@@ -90,6 +91,7 @@ impl Api {
             bytes_received: stats.transport.bytes_received,
             repaired_records: stats.core.records_pulled + stats.core.records_pushed,
             repair_bytes: stats.repair_bytes,
+            top_subnets: node.diagnostics().top_subnets().await.into(),
             clock_offset: stats.core.clock_offset,
             uptime_s: self.shared.started.elapsed().as_secs(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -224,6 +226,26 @@ impl From<&crate::Contact<NodeAddress>> for Contact {
             name: None,
             addresses: addresses(&contact.address),
             metadata: None,
+        }
+    }
+}
+
+impl From<crate::diagnostics::TopSubnets> for TopSubnets {
+    fn from(top: crate::diagnostics::TopSubnets) -> Self {
+        let figure = |(subnet, value): (kad_core::Subnet, u64)| SubnetFigure {
+            subnet: subnet.to_string(),
+            value,
+        };
+        let millis = top
+            .response_time
+            .into_iter()
+            .map(|(subnet, time)| (subnet, time.as_millis() as u64));
+        Self {
+            stored_bytes: top.stored_bytes.into_iter().map(figure).collect(),
+            passed_on_bytes: top.passed_on_bytes.into_iter().map(figure).collect(),
+            invalid_records: top.invalid_records.into_iter().map(figure).collect(),
+            objections: top.objections.into_iter().map(figure).collect(),
+            response_time_ms: millis.map(figure).collect(),
         }
     }
 }

@@ -91,6 +91,13 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let spawning = Box::pin(spawn(&args, &start, backend));
     let node = signals.interruptible(spawning).await?;
     drop(starting);
+    if node.diagnostics().network_kind() == crate::NetworkKind::Open {
+        tracing::warn!(
+            "the network is open, so any stranger may overwrite or delete key-value pairs; use signed \
+             records ('kad-node record put'), admit only members ('kad-node member init NAME'), or \
+             embed the node with a validator"
+        );
+    }
 
     let api = Api::new(node.clone(), api_options(&args, settings, data));
     let mut tasks = JoinSet::new();

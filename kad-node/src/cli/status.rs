@@ -6,7 +6,9 @@ use indicatif::DecimalBytes;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
-use crate::api::types::{Alive, Code, HealthState, NetworkKind, Peers, Status, Storage};
+use crate::api::types::{
+    Alive, Code, HealthState, NetworkKind, Peers, Status, Storage, SubnetFigure, TopSubnets,
+};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::failure::{EXIT_FAILURE, Failure};
@@ -182,6 +184,9 @@ fn describe(status: &Status) -> String {
     );
     let [sent, received] = [status.bytes_sent, status.bytes_received].map(DecimalBytes);
     text.field("traffic", format!("{sent} sent, {received} received"));
+    if status.network_kind == NetworkKind::Open {
+        text.fields("subnets", describe_subnets(&status.top_subnets));
+    }
     text.fields(
         "clock",
         status
@@ -197,6 +202,34 @@ fn describe(status: &Status) -> String {
         ),
     );
     text.to_string()
+}
+
+/// One line for each list that has a subnet.
+fn describe_subnets(top: &TopSubnets) -> impl Iterator<Item = String> {
+    let line = |title: &str, list: &[SubnetFigure], unit: fn(u64) -> String| {
+        let describe =
+            |figure: &SubnetFigure| format!("{} ({})", figure.subnet, unit(figure.value));
+        let figures = Vec::from_iter(list.iter().map(describe));
+        (!figures.is_empty()).then(|| format!("{title}: {}", figures.join(", ")))
+    };
+    let lines = [
+        line("most stored", &top.stored_bytes, |bytes| {
+            DecimalBytes(bytes).to_string()
+        }),
+        line("most passed on by repair", &top.passed_on_bytes, |bytes| {
+            DecimalBytes(bytes).to_string()
+        }),
+        line("most invalid records", &top.invalid_records, |count| {
+            count.to_string()
+        }),
+        line("most objections", &top.objections, |count| {
+            count.to_string()
+        }),
+        line("slowest answers", &top.response_time_ms, |millis| {
+            format!("{millis} ms")
+        }),
+    ];
+    lines.into_iter().flatten()
 }
 
 fn describe_storage(storage: &Storage) -> String {

@@ -47,6 +47,23 @@ impl Store {
         if space < MIN_COUNTED_BYTES { 0 } else { space }
     }
 
+    /// Bytes that are left for records which peers [pass on](Source::passed_on_by). With quotas, the
+    /// last tenth of the store is for direct writes: each honest neighbour would otherwise pass on
+    /// the records of one hostile subnet under a quota of its own.
+    #[must_use]
+    pub fn space_for_repair(&self) -> u64 {
+        if !self.limits.has_quotas {
+            return self.space(Source::UNKNOWN);
+        }
+        let ceiling = self.limits.max_bytes - self.limits.max_bytes / 10;
+        ceiling.saturating_sub(self.totals.quotas().total())
+    }
+
+    /// The counted bytes of each sender, without the records of this node.
+    pub fn senders(&self) -> impl Iterator<Item = (Source, u64)> {
+        self.totals.quotas().iter()
+    }
+
     /// Decides about a new value of unknown size. It counts as the largest record, or as a
     /// sixteenth of a tiny store.
     pub(super) fn admit_large_value(&self, source: Source) -> Result<(), Full> {
@@ -125,7 +142,9 @@ impl Store {
             Err(Full::Store)
         } else if growth > disk {
             Err(Full::Disk)
-        } else if !quotas.admits(source, bytes, capacity) {
+        } else if !quotas.admits(source, bytes, capacity)
+            || source.is_passed_on() && bytes > self.space_for_repair()
+        {
             Err(Full::Quota)
         } else {
             Ok(())

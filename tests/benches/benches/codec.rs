@@ -58,6 +58,7 @@ fn store(criterion: &mut Criterion) {
     for (name, record) in [("immutable", immutable), ("signed", signed)] {
         let entries = vec![StoreEntry {
             refused_key: None,
+            refusal: None,
             record,
             expected: None,
         }];

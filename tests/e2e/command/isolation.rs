@@ -100,6 +100,7 @@ async fn an_endless_file_is_refused_before_anything_is_written() {
         let store = Request::Store {
             entries: vec![StoreEntry {
                 refused_key: None,
+                refusal: None,
                 record: Ok(record),
                 expected: None,
             }],

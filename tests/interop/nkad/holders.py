@@ -17,29 +17,38 @@ LOCAL = [
     + "::/127 fc00::/7 fe80::/10".split()
 ]
 
+# Prefix lengths by IP version.
+NARROW = {4: 24, 6: 48}
+WIDE = {4: 16, 6: 32}
 
-def subnet(socket: Socket) -> IPv4Network | IPv6Network | None:
-    """The subnet of a socket: its IPv4 /24 or IPv6 /48."""
+
+def subnet(socket: Socket, lengths: dict[int, int] = NARROW) -> IPv4Network | IPv6Network | None:
+    """The subnet of a socket: by default its IPv4 /24 or IPv6 /48."""
     if any(socket.ip in prefix for prefix in LOCAL):
         return None
-    return ip_network((socket.ip, 24 if socket.ip.version == 4 else 48), strict=False)
+    return ip_network((socket.ip, lengths[socket.ip.version]), strict=False)
+
+
+def take_turn(contact: Contact, lengths: dict[int, int], taken: set) -> int:
+    """Takes the lowest turn that is free in all subnets of a contact."""
+    subnets = {subnet(socket, lengths) for socket in contact.address} - {None}
+    turn = next(turn for turn in count() if all((each, turn) not in taken for each in subnets))
+    taken.update((each, turn) for each in subnets)
+    return turn
 
 
 def in_order(contacts: Iterable[Contact], key: bytes, is_open: bool) -> list[Contact]:
     """Sorts contacts by distance from the key. In an open network, replicas are spread across subnets."""
     by_distance = sorted(contacts, key=lambda contact: distance(contact.id, key))
-    taken = defaultdict(set)
-
-    def take_turn(contact: Contact) -> int:
-        subnets = {subnet(socket) for socket in contact.address} - {None}
-        turn = next(turn for turn in count() if all(turn not in taken[each] for each in subnets))
-        for each in subnets:
-            taken[each].add(turn)
-        return turn
-
     if not is_open:
         return by_distance
-    turns = {contact.id: take_turn(contact) for contact in by_distance}
+
+    narrow = set()
+    wide = defaultdict(set)
+    turns = {}
+    for contact in by_distance:
+        turn = take_turn(contact, NARROW, narrow)
+        turns[contact.id] = (turn, take_turn(contact, WIDE, wide[turn]))
     return sorted(by_distance, key=lambda contact: turns[contact.id])
 
 

@@ -165,6 +165,11 @@ class Node:
         (socket,) = self.contact.address
         return f"{self.contact.id.hex()}@{socket.ip}:{socket.port}"
 
+    def delay_packets(self, seconds: float) -> None:
+        """Handles all further packets this much later, and so acknowledges them late."""
+        receive, loop = self._server.datagram_received, asyncio.get_running_loop()
+        self._server.datagram_received = lambda data, source: loop.call_later(seconds, receive, data, source)
+
     async def introduce(self, to: Socket) -> Peer:
         """Connects from this node's listening address, so that the peer adds it as a contact."""
         peer = self._connection(new_quic_connection(configuration(self.identity, self.network)))

@@ -431,6 +431,7 @@ mod tests {
         };
         let entry = |bytes, expected| StoreEntry {
             refused_key: None,
+            refusal: None,
             record: Ok(value(bytes)),
             expected,
         };

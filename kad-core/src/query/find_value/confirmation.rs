@@ -122,7 +122,7 @@ impl<A: Address> FindValueTask<A> {
         } else {
             k
         };
-        let silent = lookup.unanswered(reach) + self.failed.len() + self.digests.claims();
+        let silent = lookup.unanswered_subnets(reach) + self.failed.len() + self.digests.claims();
 
         let tally = self.tally(lookup, Evidence::Reliable);
         !tally.may_be_dominated()
@@ -195,7 +195,13 @@ impl<A: Address> FindValueTask<A> {
             return vote;
         }
 
-        let rank = holders::local_rank(id, lookup.target(), lookup.candidates(), self.policy.kind);
+        let rank = holders::local_rank(
+            id,
+            lookup.target(),
+            lookup.candidates(),
+            self.policy.kind,
+            self.voters.subnets(),
+        );
         if rank < self.policy.k {
             vote
         } else {

@@ -32,6 +32,11 @@ impl HolderSet {
         Self(holder.map_or(0, |index| 1 << index))
     }
 
+    /// The smallest index; [`CAPACITY`](Self::CAPACITY) if the set is empty.
+    const fn first(self) -> usize {
+        self.0.trailing_zeros() as usize
+    }
+
     pub(super) const fn contains(self, holder: usize) -> bool {
         self.0 >> holder & 1 == 1
     }
@@ -102,10 +107,11 @@ impl Versions {
         self.newest.values().map(|newest| &newest.record)
     }
 
-    /// The newest versions of which a holder has sent an older version, each with these holders.
-    pub(super) fn outdated(&self) -> impl Iterator<Item = (&Record, HolderSet)> {
+    /// The newest versions of which a holder has sent an older version. Each comes with the index
+    /// of its first sender, and with the outdated holders.
+    pub(super) fn outdated(&self) -> impl Iterator<Item = (&Record, usize, HolderSet)> {
         let outdated = self.newest.values().filter(|newest| newest.stale.0 != 0);
-        outdated.map(|newest| (&newest.record, newest.stale))
+        outdated.map(|newest| (&newest.record, newest.current.first(), newest.stale))
     }
 
     pub(super) fn is_empty(&self) -> bool {

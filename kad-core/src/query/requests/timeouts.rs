@@ -113,7 +113,7 @@ pub(crate) struct TimeoutEstimator {
     large_read: Option<Duration>,
     /// The longest time for which a large value was arriving. It stands in until the first has
     /// arrived.
-    longest_wait: Duration,
+    longest_wait_micros: u64,
 }
 
 impl TimeoutEstimator {
@@ -178,14 +178,15 @@ impl TimeoutEstimator {
 
     /// A large value is still arriving after this time.
     pub(crate) fn on_large_read_progress(&mut self, elapsed: Duration) {
-        self.longest_wait = self.longest_wait.max(elapsed);
+        self.longest_wait_micros = self.longest_wait_micros.max(elapsed.as_micros() as u64);
     }
 
     /// How long a healthy peer may be silent while large values arrive. On a slow link they fill
     /// its queue, and a connection that loses several packets in a row stalls for seconds (RFC
     /// 9002, section 6.2.1).
     pub(crate) fn download_stall(&self, config: &RequestTimeouts) -> Duration {
-        (self.large_read.unwrap_or(self.longest_wait) / 2).min(config.cap)
+        let longest_wait = Duration::from_micros(self.longest_wait_micros);
+        (self.large_read.unwrap_or(longest_wait) / 2).min(config.cap)
     }
 
     /// Whether a large value that is still arriving after this time takes unusually long.

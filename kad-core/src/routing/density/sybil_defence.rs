@@ -72,17 +72,15 @@ impl SybilDefence {
         if self.k <= CLUSTER_THRESHOLD {
             return self.has_clustered_candidates(lookup);
         }
-        let farthest = lookup
-            .results()
-            .map(|result| result.id.distance(self.key))
-            .max();
-        farthest.is_some_and(|farthest| self.is_cluster(lookup.results().count() as u64, farthest))
+        let count = lookup.result_subnets().count() as u64;
+        let farthest = lookup.result_subnets().max();
+        farthest.is_some_and(|farthest| self.is_cluster(count, farthest))
     }
 
     /// Whether the candidates of a lookup of the key, asked or not, look like a cluster: the
     /// closest n of them, for any n up to 2 k. Some of them may be made up.
     pub(crate) fn has_clustered_candidates<A: Address>(&self, lookup: &Lookup<A>) -> bool {
-        self.is_clustered(lookup.closest().take(self.k.saturating_mul(2)))
+        self.is_clustered(lookup.candidate_subnets().take(self.k.saturating_mul(2)))
     }
 
     /// Whether nodes at these distances, in the order of holders, look like a cluster.

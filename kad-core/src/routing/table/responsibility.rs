@@ -14,7 +14,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::{RoutingTable, TableEntry};
+use crate::replication::holders;
 use crate::replication::summary::{MAX_PREFIX_BITS, Prefix};
+use crate::routing::contact::{NARROW, WIDE};
 use crate::{Address, NetworkKind};
 
 /// The most prefixes that describe the responsibility of a node. Among a million nodes there are
@@ -82,6 +84,14 @@ impl<A: Address> RoutingTable<A> {
     /// The subnets with more contacts than turns, each as the buckets of its contacts, and
     /// the number of turns that it takes to place k replicas.
     fn large_subnets(&self, k: usize, kind: NetworkKind) -> (Vec<Vec<u32>>, usize) {
+        // With k wide subnets, none of them gets a second replica.
+        let storing = self.contacts().filter(|entry| entry.stores);
+        let width = if holders::count_wide(storing.map(|entry| entry.contact), kind) >= k {
+            WIDE
+        } else {
+            NARROW
+        };
+
         let mut subnets = BTreeMap::<u64, Vec<u32>>::new();
         let mut ungrouped = 0;
         for entry in self.contacts().filter(|entry| entry.stores) {
@@ -92,7 +102,7 @@ impl<A: Address> RoutingTable<A> {
                 .subnets()
                 .filter(|_| kind == NetworkKind::Open)
             {
-                Some(subnet) => subnets.entry(subnet.narrow).or_default().push(bucket),
+                Some(subnet) => subnets.entry(width(&subnet)).or_default().push(bucket),
                 None => ungrouped += 1,
             }
         }

@@ -15,6 +15,7 @@ fn a_frame_that_is_cut_short_is_refused_at_every_length() {
     let entries = vec![
         StoreEntry {
             refused_key: None,
+            refusal: None,
             record: Ok(record),
             expected: Some(300)
         };

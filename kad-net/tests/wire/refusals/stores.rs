@@ -40,6 +40,7 @@ fn a_bad_record_in_a_store_request_invalidates_only_its_own_entry() {
 fn verdicts_and_rejections_of_later_versions_can_be_read() {
     let entry = StoreEntry {
         refused_key: None,
+        refusal: None,
         record: Err(RecordError::Malformed),
         expected: None,
     };

@@ -33,6 +33,7 @@ use crate::engine::rpc::Rpc;
 use crate::engine::watchers::{ChangeFeed, Watchers};
 use crate::environment::Clock;
 use crate::node::{Applications, Inner, PeerConnector, RunState, Subscriptions};
+use crate::subnet_stats::SubnetStats;
 use crate::transport::DynTransport;
 use crate::{Mode, Node, SpawnError};
 
@@ -119,6 +120,7 @@ impl Builder {
         let (mode_sender, mode) = watch::channel(initial_mode);
         let (network_kind_sender, network_kind) = watch::channel(config.network_kind);
         let repair_bytes = Arc::new(AtomicU64::new(0));
+        let subnet_stats = Arc::new(SubnetStats::default());
         let load = move |saved: &_| {
             (
                 saved_contacts::load_storing_nodes(saved, &network),
@@ -206,6 +208,7 @@ impl Builder {
                 hooks: hooks.clone(),
                 environment: environment.clone(),
                 repair_bytes: repair_bytes.clone(),
+                subnet_stats: subnet_stats.clone(),
                 watchers: watchers.start(&tasks),
             }),
             storage: storage.clone(),
@@ -315,6 +318,7 @@ impl Builder {
             storage,
             reader,
             repair_bytes,
+            subnet_stats,
             transport,
             quic,
             connector,

@@ -69,16 +69,17 @@ impl Builder {
         applications: &Applications,
     ) -> Result<OpenStore, SpawnError> {
         // Invalid settings must not leave a claim behind.
-        self.core_config(Mode::Server)?;
+        let config = self.core_config(Mode::Server)?;
         let network = self.standalone_key.is_none().then(|| self.network_id());
         let identity = Identity { node, network };
         let rules = self.rules();
         let deny_list = self.deny_list.take().unwrap_or_default();
-        let policy = Arc::new(Policy::new(
+        let policy = Policy::new(
             self.validator.clone(),
             deny_list,
             self.closed_network.is_some(),
-        ));
+        );
+        let policy = Arc::new(policy.with_quotas(!config.network_kind.is_trusted()));
         let hooks: AllStoreHooks = applications
             .iter()
             .map(|application| application.clone() as Arc<dyn StoreHooks>)

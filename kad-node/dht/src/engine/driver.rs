@@ -22,6 +22,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kad_core::limits::Source;
 use kad_core::protocol::{Call, CallAnswer, Failure, Request};
 use kad_core::{
     Command, Contact, Event, Input, Kademlia, Keypair, NodeId, Outbox, QueryId, Record, ReplyId,
@@ -30,15 +31,16 @@ use kad_core::{
 use kad_net::admission::PeerGuard;
 use kad_net::quic::NodeAddress;
 use kad_store::Reader;
-use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
 use self::reads::{Answer, MAX_READS, Query, Reading};
 use super::join_state::{JoinState, RecentContacts, TableState};
-use super::rpc::{Incoming, Rpc, VerifiedResponse};
+use super::rpc::{Decoded, Incoming, Rpc, VerifiedResponse};
 use crate::environment::Clock;
 use crate::error::NodeError;
+use crate::fair_queue::FairQueue;
 use crate::storage::Storage;
 use crate::tasks::{TaskGuard, Tasks};
 use crate::transport::DynReply;
@@ -140,9 +142,12 @@ pub(crate) struct Driver {
     next_reply: u64,
     /// Limits the reads of pages of subkeys, each of which verifies up to 64 signatures. Without it,
     /// one host that asks for pages delays other requests by up to 360 ms.
-    page_reads: Arc<Semaphore>,
+    page_reads: Arc<FairQueue>,
     /// Limits all other reads.
-    reads: Arc<Semaphore>,
+    reads: Arc<FairQueue>,
+    /// The subnet of the request that the state machine is handling, which waits for the reads that
+    /// begin meanwhile. [`Source::UNKNOWN`] during other inputs.
+    requester: Source,
     /// When this node last dialled an address that a peer has for this node's id.
     own_id_dialled: Option<Instant>,
 }
@@ -154,7 +159,7 @@ impl Driver {
         let (inbound, mut incoming) = mpsc::channel(MAX_INBOUND);
         let accepting = parts.rpc.clone().accept(inbound);
         let _accepting = TaskGuard::spawn(parts.tasks.lasting("transport", accepting));
-        let page_reads = Semaphore::new(parts.rpc.environment.half_of_the_cores());
+        let page_reads = FairQueue::new(parts.rpc.environment.half_of_the_cores());
         let mut driver = Self {
             parts,
             outbox: Outbox::new(),
@@ -166,7 +171,8 @@ impl Driver {
             guards: BTreeMap::new(),
             next_reply: 0,
             page_reads: Arc::new(page_reads),
-            reads: Arc::new(Semaphore::new(MAX_READS)),
+            reads: Arc::new(FairQueue::new(MAX_READS)),
+            requester: Source::UNKNOWN,
             own_id_dialled: None,
         };
         let mut commands = Vec::with_capacity(BATCH_SIZE);
@@ -215,8 +221,8 @@ impl Driver {
                 }
                 // If the transport has closed, the supervisor stops the node.
                 1.. = incoming.recv_many(&mut requests, BATCH_SIZE) => {
-                    for Incoming { from, client_mode, request, reply } in requests.drain(..) {
-                        driver.serve(from, client_mode, request, reply);
+                    for decoded in requests.drain(..) {
+                        driver.on_decoded(decoded);
                     }
                 }
             }
@@ -292,13 +298,33 @@ impl Driver {
         true
     }
 
-    fn serve(
-        &mut self,
-        from: Contact<NodeAddress>,
-        client_mode: bool,
-        request: Request,
-        reply: DynReply,
-    ) {
+    fn on_decoded(&mut self, decoded: Decoded) {
+        match decoded {
+            Decoded::Request(incoming) => {
+                self.requester = Source::of(&incoming.from);
+                self.serve(incoming);
+                self.requester = Source::UNKNOWN;
+            }
+            Decoded::Unvalidated {
+                from,
+                mut entries,
+                screened,
+            } => {
+                let now = self.parts.clock.now();
+                self.parts.machine.screen(now, &from, &mut entries);
+                // The task may have panicked.
+                let _ = screened.send(entries);
+            }
+        }
+    }
+
+    fn serve(&mut self, incoming: Incoming) {
+        let Incoming {
+            from,
+            client_mode,
+            request,
+            reply,
+        } = incoming;
         // Two nodes must not answer under one id.
         if self.parts.storage.may_be_taken_over() {
             return;

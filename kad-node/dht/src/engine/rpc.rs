@@ -11,22 +11,24 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::poll_immediate;
 use kad_core::limits::Source;
-use kad_core::protocol::{Call, Failure, Request, Response};
+use kad_core::protocol::{Call, Failure, Request, Response, StoreEntry};
 use kad_core::{Access, Contact, ErrorChain, Record};
 use kad_net::admission::Gate;
 use kad_net::quic::NodeAddress;
 use kad_net::wire::watch::Watch;
 use kad_net::wire::{Codec, IncomingRequest};
 use kad_net::{Inbound, Reply as _, Transport, TransportError as _, WireAddress as _};
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{mpsc, oneshot};
 
 use super::address_filter::AddressFilter;
 use super::claims::Claims;
 use super::handlers::Handlers;
 use crate::connectivity::given_address::{GivenAddress, request_codec};
 use crate::environment::Environment;
+use crate::fair_queue::{FairQueue, Permit};
 use crate::storage::hooks::AllStoreHooks;
 use crate::storage::policy::Policy;
+use crate::subnet_stats::{ResponseTimer, SubnetStats, is_objection};
 use crate::transport::{DynReply, NodeTransport};
 
 /// A transport that carries messages instead of frames. The policy filters the records in them.
@@ -44,8 +46,20 @@ pub(crate) struct Rpc {
     pub(crate) environment: Environment,
     /// Counts the bytes of comparisons and of the resulting fetches.
     pub(crate) repair_bytes: Arc<AtomicU64>,
+    pub(crate) subnet_stats: Arc<SubnetStats>,
     /// Takes the WATCH requests, which the state machine does not see.
     pub(crate) watchers: mpsc::Sender<Inbound<NodeAddress, DynReply>>,
+}
+
+/// What the driver gets from the tasks that decode requests.
+pub(super) enum Decoded {
+    Request(Incoming),
+    /// The entries of a STORE, to be [screened](kad_core::Kademlia::screen) before their validation.
+    Unvalidated {
+        from: Contact<NodeAddress>,
+        entries: Vec<StoreEntry>,
+        screened: oneshot::Sender<Vec<StoreEntry>>,
+    },
 }
 
 /// A decoded request of a peer.
@@ -73,10 +87,12 @@ pub(super) struct VerifiedResponse {
 }
 
 impl Rpc {
-    /// Sends a request, and decodes and verifies the response.
+    /// Sends a request, and decodes and verifies the response. `is_proven` says whether the peer has
+    /// answered at this address before.
     pub(super) async fn request(
         &self,
         to: &Contact<NodeAddress>,
+        is_proven: bool,
         client_mode: bool,
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
@@ -91,14 +107,36 @@ impl Rpc {
             Failure::Local
         })?;
         let sent_bytes = frame.len();
+
+        let source = if is_proven {
+            Source::of(to)
+        } else {
+            Source::UNKNOWN
+        };
+        let mut timer = ResponseTimer::start(&self.subnet_stats, source);
+        let report = |is_sent| {
+            timer.on_progress(is_sent);
+            progress(is_sent);
+        };
         let answer = self
             .transport
-            .request_with_progress(to, frame, progress)
+            .request_with_progress(to, frame, &report)
             .await;
         let answer = answer.map_err(|error| {
             tracing::debug!(peer = %to.id, address = %to.address, error = %ErrorChain(&error), "a request failed");
-            error.failure()
+            let failure = error.failure();
+            self.subnet_stats.objections.add(source, (failure == Failure::Busy).into());
+            failure
         })?;
+
+        let confirmed_address = self.transport.confirmed_address(to);
+        let from = Contact::new(
+            to.id,
+            confirmed_address.as_ref().unwrap_or(&to.address).clone(),
+        );
+        timer.source = Source::of(&from);
+        drop(timer);
+
         if matches!(request, Request::Compare { .. } | Request::Fetch { .. }) {
             let bytes = (sent_bytes + answer.frame.len()) as u64;
             self.repair_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -106,6 +144,9 @@ impl Rpc {
         let response = self
             .codec
             .decode_response(self.environment.now(), answer.frame, request);
+        if response.as_ref().map_or(true, is_objection) {
+            self.subnet_stats.objections.add(Source::of(&from), 1);
+        }
         let mut response = response.map_err(|error| {
             tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
             Failure::Malformed
@@ -128,7 +169,7 @@ impl Rpc {
             Request::FindNode { peer_record, .. } => !peer_record,
             _ => false,
         };
-        let mut filtering = pin!(self.policy.filter_response(response, to.id));
+        let mut filtering = pin!(self.policy.filter_response(response, &from));
         let response = match poll_immediate(&mut filtering).await {
             Some(response) => response,
             None => {
@@ -138,7 +179,7 @@ impl Rpc {
             }
         };
         Ok(VerifiedResponse {
-            confirmed_address: self.transport.confirmed_address(to),
+            confirmed_address,
             response,
             rtt: measures_rtt.then_some(answer.rtt),
         })
@@ -153,17 +194,17 @@ impl Rpc {
     /// Decodes requests from the transport, and passes them to the driver. A STORE is decoded in a
     /// task of its own, as hashes and signatures take long to verify: 4 ms for 64 signed records.
     /// At most half of the processor cores do so, so that a flood of them delays no other request.
-    pub(super) async fn accept(self: Arc<Self>, driver: mpsc::Sender<Incoming>) {
-        let verifications = Arc::new(Semaphore::new(self.environment.half_of_the_cores()));
+    /// Subnets take turns, so that it hardly delays the STOREs of other subnets either.
+    pub(super) async fn accept(self: Arc<Self>, driver: mpsc::Sender<Decoded>) {
+        let verifications = Arc::new(FairQueue::new(self.environment.half_of_the_cores()));
         while let Some(inbound) = self.transport.accept().await {
             if Codec::is_store(&inbound.frame) {
                 let rpc = self.clone();
                 let driver = driver.clone();
                 let verifications = verifications.clone();
                 tokio::spawn(async move {
-                    // The semaphore is never closed.
-                    let permit = verifications.acquire().await;
-                    rpc.decode(inbound, permit.ok(), &driver).await;
+                    let permit = verifications.acquire(Source::of(&inbound.from)).await;
+                    rpc.decode(inbound, Some(permit), &driver).await;
                 });
             } else if Watch::is_kind_of(&inbound.frame) {
                 // If the node has stopped, the reply is dropped, which notifies the peer.
@@ -183,8 +224,8 @@ impl Rpc {
     async fn decode(
         self: &Arc<Self>,
         inbound: Inbound<NodeAddress, DynReply>,
-        permit: Option<SemaphorePermit<'_>>,
-        driver: &mpsc::Sender<Incoming>,
+        permit: Option<Permit>,
+        driver: &mpsc::Sender<Decoded>,
     ) {
         let Inbound { from, frame, reply } = inbound;
         let decoded = self.codec.decode_request(self.environment.now(), frame);
@@ -198,10 +239,9 @@ impl Rpc {
                 self.answer_call(&from, call, Vec::new(), reply);
             }
             Ok(decoded) => {
-                if let Request::Store { entries, .. } = &decoded.request {
-                    self.on_received(entries.iter().flat_map(|entry| &entry.record));
-                }
-                let request = self.policy.filter_request(decoded.request, from.id).await;
+                let Some(request) = self.validate(decoded.request, &from, driver).await else {
+                    return;
+                };
                 let is_server = self.gate.access(&from) == Some(Access::Full);
                 let incoming = Incoming {
                     from,
@@ -225,6 +265,39 @@ impl Rpc {
                 }
             }
         }
+    }
+
+    /// Applies the policy to a request; `None` if the driver has stopped.
+    async fn validate(
+        &self,
+        mut request: Request,
+        from: &Contact<NodeAddress>,
+        driver: &mpsc::Sender<Decoded>,
+    ) -> Option<Request> {
+        if let Request::Store { entries, .. } = &mut request {
+            self.on_received(entries.iter().flat_map(|entry| &entry.record));
+
+            // The cheap refusals come first.
+            if self.policy.has_validator() {
+                let (screened, answer) = oneshot::channel();
+                let unvalidated = Decoded::Unvalidated {
+                    from: from.clone(),
+                    entries: std::mem::take(entries),
+                    screened,
+                };
+                driver.send(unvalidated).await.ok()?;
+                *entries = answer.await.ok()?;
+            }
+        }
+
+        let request = self.policy.filter_request(request, from).await;
+        if let Request::Store { entries, .. } = &request {
+            let invalid = entries.iter().filter(|entry| entry.record.is_err()).count();
+            self.subnet_stats
+                .invalid_records
+                .add(Source::of(from), invalid as u64);
+        }
+        Some(request)
     }
 
     /// Runs the handler of a call in a task of its own, and sends its answer with these contacts.
@@ -261,7 +334,7 @@ impl Rpc {
         self: &Arc<Self>,
         mut incoming: Incoming,
         claimed: Option<SocketAddr>,
-        driver: &mpsc::Sender<Incoming>,
+        driver: &mpsc::Sender<Decoded>,
     ) {
         let source = &incoming.from.address;
         let scope = self.addresses.on_message(source);
@@ -288,11 +361,11 @@ impl Rpc {
                     {
                         incoming.set_address(claimed);
                     }
-                    let _ = driver.send(incoming).await;
+                    let _ = driver.send(Decoded::Request(incoming)).await;
                 });
                 return;
             }
         }
-        let _ = driver.send(incoming).await;
+        let _ = driver.send(Decoded::Request(incoming)).await;
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch::Receiver;
 
 use super::{Node, NodeStats, PeerContacts};
 use crate::connectivity::duplicate::Conflict;
-use crate::diagnostics::{IgnoredAddress, JoinState};
+use crate::diagnostics::{IgnoredAddress, JoinState, TopSubnets};
 use crate::{Mode, NodeError};
 
 /// The state of a node and probes of its network, as returned by [`Node::diagnostics`].
@@ -43,6 +43,16 @@ impl Diagnostics<'_> {
             storage: self.node.inner.storage.stats(),
             repair_bytes: self.node.inner.repair_bytes.load(Ordering::Relaxed),
         })
+    }
+
+    /// The subnets with the most stored bytes, invalid records and objections, and with the slowest
+    /// answers. The lists of bytes are empty if the store does not answer within 2 s.
+    pub async fn top_subnets(self) -> TopSubnets {
+        let of_store = self.node.inner.storage.largest_senders().await;
+        self.node
+            .inner
+            .subnet_stats
+            .top(of_store.unwrap_or_default())
     }
 
     /// Server or client mode, now and after each change. The mode changes only with

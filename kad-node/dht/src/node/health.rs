@@ -275,7 +275,7 @@ impl Diagnostics<'_> {
         let storage = self.node.inner.storage.stats();
         // The next nodes replace a full one. None replaces a node that refuses records because of a
         // peer's quota.
-        let is_full = is_complete && storage.free_bytes < MAX_RECORD as u64;
+        let is_full = is_complete && storage.free_bytes_for_repair < MAX_RECORD as u64;
         let left_to_fetch = lost + if is_full { 0 } else { stats.left_to_fetch };
 
         let store_fails =

@@ -5,6 +5,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_core::limits::Source;
 use kad_core::record::Slot;
 use kad_core::{Input, Key, Kind, Record, Rules, UnixTime};
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
@@ -166,7 +167,9 @@ impl LocalStore<'_> {
         let mut pages = self.local_pages(Scan::all(PAGE_SIZE), |_| true);
         while let Some(page) = pages.try_next().await? {
             let records = Vec::from_iter(page.iter().map(|(record, _)| record));
-            let decisions = policy.decide_all(records, RecordOrigin::Local).await;
+            let decisions = policy
+                .decide_all(records, RecordOrigin::Local, Source::UNKNOWN)
+                .await;
             let mut refused = Vec::new();
             for ((record, is_leased), decision) in page.iter().zip(decisions) {
                 match decision {

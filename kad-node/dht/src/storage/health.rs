@@ -35,6 +35,9 @@ pub struct StorageStats {
     pub tombstone_bytes: u64,
     /// Bytes of new data that still fit, given the limit, its reserve and the disk.
     pub free_bytes: u64,
+    /// The part of `free_bytes` that repair may use. In an open network, it leaves the last tenth of
+    /// the store to direct writes.
+    pub free_bytes_for_repair: u64,
     /// Bytes that the store takes on this machine's disk; 0 for a store in memory.
     pub disk_bytes: u64,
     /// Whether the disk is so full that the store refuses chunks, the parts of large objects.

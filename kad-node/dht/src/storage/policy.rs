@@ -12,31 +12,54 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::driver::Leased;
-use kad_core::protocol::{Coverage, Found, MAX_PEER_RECORD_BYTES, Request, Response};
+use kad_core::limits::Source;
+use kad_core::protocol::{Coverage, Found, MAX_PEER_RECORD_BYTES, Request, Response, StoreEntry};
 use kad_core::record::Content;
 use kad_core::replication::summary::listed_mark;
-use kad_core::{Key, Kind, NodeId, Record, RecordError, StoreReply};
+use kad_core::{Contact, Key, Kind, Record, RecordError, StoreReply};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::split_address;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::validator::{Decision, Entry, GuardedValidator, RecordOrigin};
+use super::validator::{Decision, Entry, GuardedValidator, RecordOrigin, VALIDATION_DEADLINE};
+use crate::fair_queue::FairQueue;
 use crate::local_store::DenyList;
 
 /// Refused records, and postponed records, that repair skips although peers offer them. When a list
 /// is full, the oldest record is dropped, and may be fetched once more.
 const MAX_MARKS: usize = 4096;
 
+/// Concurrent calls of the validator for the records of public peers in an open network.
+const MAX_VALIDATIONS: usize = 1024;
+
+/// The part of these calls for one subnet: the records of one message.
+const MAX_VALIDATIONS_PER_SUBNET: usize = kad_core::protocol::MAX_RECORDS;
+
+/// How long the record of a STORE waits for a permit. This is the backpressure on a batch, whose
+/// writer waits for 30 s while its other records are acknowledged.
+const MAX_STORE_WAIT: Duration = Duration::from_secs(25);
+
+/// A record that is not accepted keeps its permit for a further 15 times the duration of its call.
+/// So a subnet that sends only such records has 4 calls in flight on average.
+const PENALTY_FACTOR: u32 = 15;
+
+/// The longest penalty, which ends before the next record has reached its deadline.
+const MAX_PENALTY: Duration = Duration::from_millis(1500);
+
 /// The deny list and the validator, shared by the node's tasks and the store's writer.
 pub(crate) struct Policy {
     validator: Option<Arc<GuardedValidator>>,
+    /// Shares the validator among subnets; `None` if peers are trusted.
+    validations: Option<FairQueue>,
     /// Whether the node has the shared set of a closed network.
     has_shared_set: bool,
     denied: RwLock<Arc<DenyList>>,
@@ -57,6 +80,7 @@ impl Policy {
     ) -> Self {
         Self {
             validator,
+            validations: None,
             has_shared_set,
             denied: RwLock::new(Arc::new(denied)),
             refused: Mutex::default(),
@@ -64,6 +88,17 @@ impl Policy {
             changes: watch::Sender::default(),
             postponed: watch::Sender::default(),
         }
+    }
+
+    /// Limits the calls of the validator that each subnet causes.
+    pub(crate) fn with_quotas(mut self, has_quotas: bool) -> Self {
+        self.validations =
+            has_quotas.then(|| FairQueue::with_quota(MAX_VALIDATIONS, MAX_VALIDATIONS_PER_SUBNET));
+        self
+    }
+
+    pub(crate) const fn has_validator(&self) -> bool {
+        self.validator.is_some()
     }
 
     /// The current deny list.
@@ -126,16 +161,51 @@ impl Policy {
         }
     }
 
-    /// Decides about records concurrently, so that they share one deadline.
+    /// Decides about a record within the quota of the subnet that has sent it. A record that gets no
+    /// permit in time is postponed.
+    async fn decide_within_quota(
+        &self,
+        record: &Record,
+        origin: RecordOrigin,
+        sender: Source,
+    ) -> Decision {
+        let needs_permit =
+            self.has_validator() && sender.to_subnet().is_some() && !self.is_own(record);
+        let Some(validations) = self.validations.as_ref().filter(|_| needs_permit) else {
+            return self.decide(record, origin).await;
+        };
+        let patience = match origin {
+            RecordOrigin::Writer(_) => MAX_STORE_WAIT,
+            _ => VALIDATION_DEADLINE,
+        };
+        let Ok(permit) = timeout(patience, validations.acquire(sender)).await else {
+            return Decision::Later;
+        };
+
+        let began = Instant::now();
+        let decision = self.decide(record, origin).await;
+        let penalty = MAX_PENALTY.min(PENALTY_FACTOR * began.elapsed());
+        if decision != Decision::Accept && !penalty.is_zero() {
+            tokio::spawn(async move {
+                sleep(penalty).await;
+                drop(permit);
+            });
+        }
+        decision
+    }
+
+    /// Decides about records concurrently, so that they share one deadline. The sender of local
+    /// records is [`Source::UNKNOWN`].
     pub(crate) async fn decide_all<'a>(
         &self,
         records: impl IntoIterator<Item = &'a Record>,
         origin: RecordOrigin,
+        sender: Source,
     ) -> Vec<Decision> {
         let deciding = Vec::from_iter(
             records
                 .into_iter()
-                .map(|record| self.decide(record, origin)),
+                .map(|record| self.decide_within_quota(record, origin, sender)),
         );
         if self.validator.is_some() {
             return join_all(deciding).await;
@@ -148,13 +218,21 @@ impl Policy {
     }
 
     /// Replaces the records of a request that are not accepted with an error.
-    pub(crate) async fn filter_request(&self, mut request: Request, from: NodeId) -> Request {
+    pub(crate) async fn filter_request(
+        &self,
+        mut request: Request,
+        from: &Contact<NodeAddress>,
+    ) -> Request {
         match &mut request {
             Request::Store { entries, .. } => {
-                let records = Vec::from_iter(entries.iter().flat_map(|entry| &entry.record));
-                let decisions = self.decide_all(records, RecordOrigin::Writer(from)).await;
-                let verified = entries.iter_mut().filter(|entry| entry.record.is_ok());
-                for (entry, decision) in verified.zip(decisions) {
+                let is_undecided =
+                    |entry: &&mut StoreEntry| entry.record.is_ok() && entry.refusal.is_none();
+                let undecided = Vec::from_iter(entries.iter_mut().filter(is_undecided));
+                let records = Vec::from_iter(undecided.iter().flat_map(|entry| &entry.record));
+                let decisions = self
+                    .decide_all(records, RecordOrigin::Writer(from.id), Source::of(from))
+                    .await;
+                for (entry, decision) in undecided.into_iter().zip(decisions) {
                     match decision {
                         Decision::Accept => {}
                         Decision::Refuse(_) => entry.refuse(RecordError::Denied),
@@ -176,18 +254,20 @@ impl Policy {
     pub(crate) async fn filter_response(
         &self,
         mut response: Response<NodeAddress>,
-        from: NodeId,
+        from: &Contact<NodeAddress>,
     ) -> Response<NodeAddress> {
-        let origin = RecordOrigin::Holder(from);
+        let origin = RecordOrigin::Holder(from.id);
+        // Answers have a quota of their own, so that they do not wait behind a batch.
+        let sender = Source::passed_on_by(from);
         match &mut response {
             Response::Values {
                 found, coverage, ..
-            } => self.filter_found(found, coverage, origin).await,
+            } => self.filter_found(found, coverage, origin, sender).await,
             Response::Nodes { peer_record, .. } => {
                 peer_record.take_if(|record| self.denied().has_record(record));
             }
             Response::Fetched { records } => {
-                let decisions = self.decide_all(&*records, origin).await;
+                let decisions = self.decide_all(&*records, origin, sender).await;
                 for (record, decision) in std::mem::take(records).into_iter().zip(decisions) {
                     let mark = listed_mark(record.mark(), false);
                     match decision {
@@ -212,7 +292,7 @@ impl Policy {
             found, coverage, ..
         } = &mut reply
         {
-            self.filter_found(found, coverage, RecordOrigin::Local)
+            self.filter_found(found, coverage, RecordOrigin::Local, Source::UNKNOWN)
                 .await;
         }
         reply
@@ -224,6 +304,7 @@ impl Policy {
         found: &mut Vec<Found>,
         coverage: &mut Coverage,
         origin: RecordOrigin,
+        sender: Source,
     ) {
         let mut records = Vec::new();
         for found in &*found {
@@ -231,7 +312,7 @@ impl Policy {
                 records.push(record);
             }
         }
-        let decisions = self.decide_all(records, origin).await;
+        let decisions = self.decide_all(records, origin, sender).await;
         let mut remaining = decisions.iter();
         found.retain(|found| {
             matches!(found, Found::Digest { .. }) || remaining.next() == Some(&Decision::Accept)

@@ -26,6 +26,10 @@ pub const VALIDATION_DEADLINE: Duration = Duration::from_secs(2);
 /// is called from several tasks concurrently, and again for each replica of a record, so keep a
 /// cache for slow lookups. It must not block its thread.
 ///
+/// In an open network, the writes of one public subnet cause at most 64 concurrent calls, and so do
+/// its answers; fewer while the records are not accepted. A write that has waited 25 s for its call
+/// counts as `Later`, and an answer after 2 s.
+///
 /// | decision | a write of the application | a record to store | a read or a watch |
 /// |---|---|---|---|
 /// | [`Refuse`](Decision::Refuse) | [`NodeError::Denied`](crate::NodeError::Denied) | refused; repair fetches it once, and again after [`revalidate`](crate::local_store::LocalStore::revalidate) or 4,096 further refusals | the record counts as absent |

@@ -13,7 +13,7 @@ use kad_core::protocol::StoreEntry;
 use kad_core::record::{MAX_RECORD, Slot};
 use kad_core::{ErrorChain, Key, Kind, Record, RecordError, StoreReply, UnixTime, Verdict};
 use kad_store::{Prefetch, Put, Reader, Store, StoreError};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};
@@ -24,6 +24,7 @@ use super::{StorageParts, disk};
 use crate::environment::{Environment, run_in_place};
 use crate::error::{NodeError, NodeFailure};
 use crate::storage::hooks::AllStoreHooks;
+use crate::subnet_stats::{TopSubnets, largest_senders};
 
 /// The name of the task in errors.
 pub(super) const TASK: &str = "store";
@@ -52,6 +53,8 @@ pub(super) enum Write {
     Removal(Change, Callback),
     /// Ask for the space that a subnet has. The callback gets it without a flush.
     Space(Source, Callback),
+    /// Ask for the subnets with the most counted bytes.
+    LargestSenders(oneshot::Sender<TopSubnets>),
     /// Remove a damaged record.
     Discard(Slot),
     /// Check whether the store works, after a failed read.
@@ -220,6 +223,10 @@ impl Writer {
                 Write::Removal(change, done) => {
                     self.flush();
                     done(self.apply_removal(change));
+                }
+                Write::LargestSenders(answer) => {
+                    // The caller may have dropped the future.
+                    let _ = answer.send(largest_senders(&self.store));
                 }
                 Write::Space(source, done) => {
                     let space = if self.works() {
@@ -606,6 +613,7 @@ impl Writer {
             stats.tombstone_bytes = usage.tombstone_bytes;
             stats.max_bytes = max_bytes;
             stats.free_bytes = free_bytes;
+            stats.free_bytes_for_repair = free_bytes.min(self.store.space_for_repair());
             stats.full_store = refusals.full_store;
             stats.full_disk = refusals.full_disk;
             stats.full_source = refusals.full_source;

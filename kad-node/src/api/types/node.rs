@@ -52,12 +52,40 @@ pub(crate) struct Status {
     pub(crate) repaired_records: u64,
     /// The traffic of these repairs.
     pub(crate) repair_bytes: u64,
+    /// The subnets that cost the node most.
+    pub(crate) top_subnets: TopSubnets,
     /// Seconds by which the clocks of peers are ahead.
     pub(crate) clock_offset: Option<i64>,
     /// Seconds since the start.
     pub(crate) uptime_s: u64,
     /// The version of the binary.
     pub(crate) version: String,
+}
+
+/// The public subnets that cost a node most: at most three in each list, the greatest figure first.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct TopSubnets {
+    /// The bytes in the store that a subnet has written.
+    pub(crate) stored_bytes: Vec<SubnetFigure>,
+    /// The bytes that a subnet has passed on in repairs, which any node may have written.
+    pub(crate) passed_on_bytes: Vec<SubnetFigure>,
+    /// The invalid or denied records that a subnet has sent.
+    pub(crate) invalid_records: Vec<SubnetFigure>,
+    /// The requests that a subnet has refused, or has answered with an invalid response.
+    pub(crate) objections: Vec<SubnetFigure>,
+    /// The mean wait for the answers of a subnet, in milliseconds.
+    pub(crate) response_time_ms: Vec<SubnetFigure>,
+}
+
+/// A subnet with one of its figures.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct SubnetFigure {
+    /// The IPv4 /24 or IPv6 /48 in CIDR notation, as a ban accepts it.
+    pub(crate) subnet: String,
+    /// The figure, in the unit of its list.
+    pub(crate) value: u64,
 }
 
 /// Whether the data of a node is safe.

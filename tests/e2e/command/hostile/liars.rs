@@ -176,6 +176,7 @@ async fn holder() -> Node {
     let entries = records
         .map(|record| StoreEntry {
             refused_key: None,
+            refusal: None,
             record: Ok(record),
             expected: None,
         })

@@ -38,6 +38,7 @@ fn record_at(
 fn entry(record: Record) -> StoreEntry {
     StoreEntry {
         refused_key: None,
+        refusal: None,
         record: Ok(record),
         expected: None,
     }
@@ -294,6 +295,7 @@ async fn older_versions_are_refused() {
         let record = record_at(&owner, version, now, DAY, &rules);
         let asked = store(vec![StoreEntry {
             refused_key: None,
+            refusal: None,
             record: Ok(record),
             expected,
         }]);

@@ -45,7 +45,7 @@ pub(crate) fn builder() -> Builder {
 }
 
 /// The owner of all signed records and announcements.
-fn owner() -> Keypair {
+pub(crate) fn owner() -> Keypair {
     keypair(999)
 }
 

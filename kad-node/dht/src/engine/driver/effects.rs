@@ -46,12 +46,14 @@ impl Driver {
         let rpc = self.parts.rpc.clone();
         let completions = self.completions.clone();
         let client_mode = self.parts.machine.is_client();
+        let known = self.parts.machine.table().get(to.id);
+        let is_proven = known.is_some_and(|entry| *entry.contact == to);
         let task = tokio::spawn(async move {
             let (reporter, mut progress) = watch::channel(false);
             let report = |sent| {
                 reporter.send_replace(sent);
             };
-            let response = rpc.request(&to, client_mode, &request, &report);
+            let response = rpc.request(&to, is_proven, client_mode, &request, &report);
             let mut response = pin!(AssertUnwindSafe(response).catch_unwind());
             let result = loop {
                 tokio::select! {

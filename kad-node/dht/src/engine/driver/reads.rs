@@ -225,8 +225,9 @@ impl Driver {
             &self.reads
         }
         .clone();
+        let requester = self.requester;
         let read = async move {
-            let permit = limit.acquire_owned().await;
+            let permit = limit.acquire(requester).await;
             let read = move || {
                 let _permit = permit;
                 let reply = answer::read(&reader, &op, &signers, &rules, now, on_damage);

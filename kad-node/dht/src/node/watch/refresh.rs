@@ -164,7 +164,7 @@ impl Refresher {
             .node
             .inner
             .policy
-            .decide_all(&records, RecordOrigin::Local)
+            .decide_all(&records, RecordOrigin::Local, Source::UNKNOWN)
             .await;
         self.is_undecided = decisions.contains(&Decision::Later);
         self.view.send_modify(|view| {

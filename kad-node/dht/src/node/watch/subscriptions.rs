@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kad_core::limits::Source;
 use kad_core::record::RawRecord;
 use kad_core::{Contact, ErrorChain, NodeId, Record};
 use kad_net::Transport as _;
@@ -287,12 +288,15 @@ impl Requester {
         let verify =
             |bytes| Record::verify(RawRecord::parse(bytes, now).ok()?, &node.rules, now).ok();
         let records = Vec::from_iter(records.into_iter().filter_map(verify));
-        let origin = if self.holder.id == node.local.id {
-            RecordOrigin::Local
+        let (origin, sender) = if self.holder.id == node.local.id {
+            (RecordOrigin::Local, Source::UNKNOWN)
         } else {
-            RecordOrigin::Holder(self.holder.id)
+            (
+                RecordOrigin::Holder(self.holder.id),
+                Source::passed_on_by(&self.holder),
+            )
         };
-        let decisions = node.policy.decide_all(&records, origin).await;
+        let decisions = node.policy.decide_all(&records, origin, sender).await;
         let mut has_news = false;
         for (record, decision) in records.iter().zip(decisions) {
             let filter = Filter::new(record.kind(), record.key());

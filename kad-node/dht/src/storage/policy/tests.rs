@@ -23,7 +23,10 @@ fn record_at(owner: u8, version: u64, value: &[u8]) -> Record {
     Record::signed(&Keypair::from_secret(&[owner; 32]), &draft, &rules(), NOW).unwrap()
 }
 
-const PEER: NodeId = NodeId::from_limbs([7; 4]);
+fn peer() -> Contact<NodeAddress> {
+    let address = NodeAddress::new(&["11.0.0.1:4000".parse().unwrap()]).unwrap();
+    Contact::new(kad_core::NodeId::from_limbs([7; 4]), address)
+}
 
 /// Accepts short values, and misbehaves for some words.
 struct Short;
@@ -62,7 +65,7 @@ async fn refused_records_are_removed_from_a_store_request() {
     };
     let Request::Store {
         entries: filtered, ..
-    } = policy.filter_request(request, PEER).await
+    } = policy.filter_request(request, &peer()).await
     else {
         panic!("it is another request now")
     };
@@ -87,7 +90,7 @@ async fn refused_records_are_removed_from_responses() {
         next: None,
         closer: Vec::new(),
     };
-    let Response::Values { found, .. } = policy.filter_response(values, PEER).await else {
+    let Response::Values { found, .. } = policy.filter_response(values, &peer()).await else {
         panic!("it is another answer now")
     };
     assert_eq!(found, [Found::Record(fine.clone())]);
@@ -95,7 +98,7 @@ async fn refused_records_are_removed_from_responses() {
         records: all.into_iter().cloned().collect(),
     };
     assert_eq!(
-        policy.filter_response(fetched, PEER).await,
+        policy.filter_response(fetched, &peer()).await,
         Response::Fetched {
             records: vec![fine.clone()]
         }
@@ -161,7 +164,7 @@ async fn a_panic_and_a_timeout_postpone_a_record_which_is_fetched_again() {
         let records = vec![record.clone(); 64];
         let began = tokio::time::Instant::now();
         let fetched = policy
-            .filter_response(Response::Fetched { records }, PEER)
+            .filter_response(Response::Fetched { records }, &peer())
             .await;
         assert!(
             began.elapsed() <= VALIDATION_DEADLINE,
@@ -191,7 +194,7 @@ async fn entries_of_the_shared_set_bypass_the_validator_only_in_a_closed_network
             DenyList::default(),
             has_shared_set,
         );
-        let decision = policy.decide(&entry, RecordOrigin::Holder(PEER)).await;
+        let decision = policy.decide(&entry, RecordOrigin::Holder(peer().id)).await;
         assert_eq!(decision == Decision::Accept, has_shared_set);
     }
 }

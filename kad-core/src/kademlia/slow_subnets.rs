@@ -1,0 +1,235 @@
+//! Keeps one subnet of an open network from prolonging queries (`lookup/delays.rs`), and from
+//! raising the timeouts of requests to other subnets.
+//!
+//! Like votes by subnet, these rules need three further subnets. With fewer, the slow subnet may be
+//! the whole network.
+
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use super::timers::Timer;
+use crate::limits::source::Source;
+use crate::lookup::{Delays, Lookup, MIN_LATE_PEERS, SlowSubnets};
+use crate::query::requests::{PendingRequest, RequestEnd, RequestState};
+use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
+use crate::slab::Handle;
+use crate::{Address, Contact, Duration, Instant, NetworkKind};
+
+/// How often a query looks for slow subnets.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long all lookups ignore the contacts of a subnet that has made contacts up. An operation has
+/// several queries, and each would otherwise lose the same time again.
+const DISTRUST_DURATION: Duration = Duration::from_secs(30);
+
+/// What a node remembers of slow subnets beyond one query.
+#[derive(Debug, Default)]
+pub(super) struct RecentDelays {
+    /// The subnet of the latest slow response.
+    responder: Source,
+    /// The latest subnet that has made contacts up, and until when lookups ignore its contacts.
+    referrer: Option<(u64, Instant)>,
+}
+
+impl<A: Address> Kademlia<A> {
+    /// Begins to measure a request, unless it transfers large records after the lookup.
+    pub(super) fn measure_delay(&mut self, handle: Handle) {
+        let request = &self.requests[handle];
+        let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) else {
+            return;
+        };
+
+        let is_short = query.has_fixed_deadline();
+        if self.config.network_kind == NetworkKind::Open
+            && let Some(lookup) = &mut query.lookup
+            && (is_short || !lookup.has_answered(request.contact.id))
+        {
+            let address = &request.contact.address;
+            lookup
+                .delays
+                .on_sent(handle, address, request.referrers, request.sent);
+        }
+    }
+
+    pub(super) fn delays_of(&mut self, request: &PendingRequest<A>) -> Option<&mut Delays> {
+        let lookup = self.queries.get_mut(request.query?)?.lookup.as_mut()?;
+        Some(&mut lookup.delays)
+    }
+
+    /// Lets the lookup of a query continue without its slow subnets.
+    pub(super) fn suspend_slow_subnets(&mut self, handle: Handle) {
+        let query = self.queries.get(handle);
+        let Some(lookup) = query.and_then(|query| query.lookup.as_ref()) else {
+            return;
+        };
+
+        let mut slow = lookup.delays.slow_subnets(self.now.monotonic);
+        if let Some((subnet, until)) = self
+            .recent_delays
+            .as_ref()
+            .and_then(|recent| recent.referrer)
+            && self.now.monotonic < until
+        {
+            slow.add_referrer(subnet);
+        }
+
+        if !slow.is_empty() {
+            let others = Vec::from_iter(lookup.independent_of(&slow));
+            if lookup.needs_all_subnets
+                || !self.can_do_without(others, |peer| slow.contains(&peer.address))
+            {
+                slow = SlowSubnets::NONE;
+            } else {
+                self.cancel_made_up_contacts(handle, &slow);
+            }
+        }
+
+        if let Some(lookup) = &mut self.queries[handle].lookup {
+            lookup.set_slow_subnets(slow);
+        }
+    }
+
+    /// Lets a query that would end without its quorum ask the slow subnets after all. Returns whether
+    /// the query goes on.
+    pub(super) fn resume_slow_subnets(&mut self, handle: Handle) -> bool {
+        let query = &mut self.queries[handle];
+        let is_needed = query.is_awaited()
+            && query
+                .lookup
+                .as_ref()
+                .is_some_and(Lookup::has_suspended_candidates)
+            && query.lacks_votes();
+        if is_needed && let Some(lookup) = &mut query.lookup {
+            lookup.needs_all_subnets = true;
+            lookup.set_slow_subnets(SlowSubnets::NONE);
+        }
+        is_needed
+    }
+
+    /// Cancels the requests to silent contacts that only slow subnets have named. A contact is asked
+    /// again if another subnet names it. A few silent contacts may be real, and keep their deadlines.
+    fn cancel_made_up_contacts(&mut self, handle: Handle, slow: &SlowSubnets) {
+        let made_up = Vec::from_iter(self.requests.handles(|request| {
+            request.query == Some(handle)
+                && request.state != RequestState::Sending
+                && request.last_progress == request.created
+                && slow.contains_all(request.referrers)
+        }));
+        if made_up.len() < MIN_LATE_PEERS {
+            return;
+        }
+
+        let until = self.now.monotonic + DISTRUST_DURATION;
+        let referrer = self.requests[made_up[0]].referrers.sole();
+        self.recent_delays.get_or_insert_default().referrer =
+            referrer.map(|subnet| (subnet, until));
+
+        for request in made_up {
+            let id = self.requests[request].contact.id;
+            if self.queries[handle].defer(id) {
+                self.end_request(request, RequestEnd::Cancelled);
+            }
+        }
+
+        // Some of these ids may have a further address.
+        if let Some(lookup) = &mut self.queries[handle].lookup {
+            lookup.resume();
+        }
+    }
+
+    /// Wakes a waiting query of the application as soon as a subnet may be slow.
+    pub(super) fn schedule_slow_subnet_check(&mut self, handle: Handle) {
+        let now = self.now.monotonic;
+        let query = &self.queries[handle];
+        let lookup = query.lookup.as_ref().filter(|_| query.id.is_some());
+        if let Some(first) = lookup.and_then(|lookup| lookup.delays.first_deadline()) {
+            self.timers
+                .set_by(Timer::Query(handle), first.max(now + CHECK_INTERVAL));
+        }
+    }
+
+    /// Ends the requests of a query that waits for nothing but one slow subnet. All ids of that subnet
+    /// together get no more time than one silent peer.
+    pub(super) fn end_requests_of_slow_subnet(&mut self, handle: Handle) {
+        let now = self.now.monotonic;
+        let Some(query) = self.queries.get(handle) else {
+            return;
+        };
+        let Some(lookup) = &query.lookup else {
+            return;
+        };
+
+        let stragglers = lookup.delays.stragglers(now);
+        let pending = || {
+            stragglers
+                .iter()
+                .filter_map(|&request| self.requests.get(request))
+        };
+        if stragglers.is_empty() || pending().any(|request| request.state == RequestState::Sending)
+        {
+            return;
+        }
+        let timeout = query.timeout_for_slow_subnet(&self.config.tuning.timeouts);
+        let is_pending = |peer: &Contact<A>| pending().any(|request| request.contact == *peer);
+        if timeout.is_none_or(|timeout| now < query.timeout_from + timeout)
+            || !self.can_do_without(lookup.results(), |peer| {
+                lookup.is_slow(peer) || is_pending(peer)
+            })
+        {
+            return;
+        }
+
+        for request in stragglers {
+            // The request no longer shows whether a contact is dead.
+            let contact = self
+                .requests
+                .get(request)
+                .map(|request| request.contact.clone());
+            if let Some(contact) = contact.filter(|contact| self.is_in_table(contact)) {
+                self.probe(contact);
+            }
+            self.end_request(request, RequestEnd::Late);
+        }
+    }
+
+    /// The time of a response as a sample for the timeouts, which all peers share. It is at most
+    /// 250 ms by default, unless the previous slower response came from another subnet.
+    pub(super) fn limit_sample(&mut self, from: &Contact<A>, elapsed: Duration) -> Duration {
+        let limit = self.config.tuning.timeouts.initial / 8;
+        if elapsed <= limit
+            || self.config.network_kind != NetworkKind::Open
+            || from.address.subnets().is_none()
+        {
+            return elapsed;
+        }
+
+        let subnet = Source::of(from);
+        let recent = self.recent_delays.get_or_insert_default();
+        let previous = core::mem::replace(&mut recent.responder, subnet);
+        let is_alone = previous == subnet || previous.is_unknown();
+        if is_alone && self.can_do_without([], |peer| Source::of(peer) == subnet) {
+            limit
+        } else {
+            elapsed
+        }
+    }
+
+    /// Whether this node, its live contacts and these candidates are at least three subnets without the
+    /// peers that are left out. A joining node has candidates, but few contacts.
+    fn can_do_without(
+        &self,
+        candidates: impl IntoIterator<Item = Contact<A>>,
+        is_left_out: impl Fn(&Contact<A>) -> bool,
+    ) -> bool {
+        let candidates = Vec::from_iter(candidates);
+        let others = self
+            .table
+            .contacts()
+            .filter(|entry| entry.stores && entry.failures == 0)
+            .map(|entry| entry.contact)
+            .chain(&candidates)
+            .filter(|peer| !is_left_out(peer));
+        let local = usize::from(self.holder_id().is_some());
+        holders::count(others, NetworkKind::Open) + local + 1 >= MIN_VOTING_SUBNETS
+    }
+}

@@ -1,0 +1,248 @@
+//! Connects the hostile ids to a simulated network.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use kad_core::protocol::{Request, Response};
+use kad_net::memory::{MemoryError, MemoryReply, MemoryTransport};
+use kad_net::wire::watch::Watch;
+use kad_net::wire::{Codec, Scope};
+use kad_net::{Answer, Inbound, Reply as _, Transport, TransportStats};
+use kad_node::Node;
+use kad_node::testing::Network;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::messages::{Generator, Peer};
+use super::tactics::{Form, Pace, Tactics, one};
+use crate::support::{MINUTE, contact};
+
+/// The first bytes of an answer that trickles. [`Trickling`] removes them.
+const TRICKLE: &[u8] = b"trickle";
+
+/// The hostile ids, which answer until the simulation ends.
+pub(super) struct Swarm {
+    pub(super) generator: Mutex<Generator>,
+    network: Network,
+    codec: Codec,
+    transports: Vec<MemoryTransport>,
+    previous_answer: Mutex<Bytes>,
+}
+
+impl Swarm {
+    pub(super) fn start(
+        network: &Network,
+        victims: &[Node],
+        ids: Vec<Peer>,
+        seed: u64,
+    ) -> Arc<Self> {
+        let rules = victims[0].rules();
+        let swarm = Arc::new(Self {
+            network: network.clone(),
+            codec: Codec::new(rules.clone(), Scope::Any),
+            transports: ids
+                .iter()
+                .map(|own| network.add_transport(own.id, own.address))
+                .collect(),
+            previous_answer: Mutex::default(),
+            generator: Mutex::new(Generator {
+                network: network.clone(),
+                rules: rules.clone(),
+                rng: StdRng::seed_from_u64(seed),
+                tactics: Tactics::inconspicuous(),
+                ids,
+                victims: victims.iter().map(contact).collect(),
+                names: BTreeMap::new(),
+                seen: BTreeMap::new(),
+            }),
+        });
+
+        for index in 0..swarm.transports.len() {
+            let swarm = swarm.clone();
+            tokio::spawn(async move {
+                let transport = &swarm.transports[index];
+                while let Some(inbound) = transport.accept().await {
+                    tokio::spawn(swarm.clone().answer(transport.local(), inbound));
+                }
+            });
+        }
+        swarm
+    }
+
+    /// Behaves until earlier failures are forgotten, and offers each victim `count` ids as contacts.
+    pub(super) async fn join(&self, count: usize) {
+        self.generator.lock().tactics = Tactics::inconspicuous();
+        sleep(3 * MINUTE).await;
+
+        let victims = self.generator.lock().victims.clone();
+        for _ in 0..count {
+            join_all(
+                victims
+                    .iter()
+                    .map(|victim| self.send(victim, &Request::Ping, false)),
+            )
+            .await;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    /// Changes the tactics. Their flood lasts until the result is dropped.
+    pub(super) fn attack(self: &Arc<Self>, tactics: Tactics) -> JoinSet<()> {
+        let flood = (0..tactics.flood).map(|_| self.clone().flood()).collect();
+        self.generator.lock().tactics = tactics;
+        flood
+    }
+
+    async fn flood(self: Arc<Self>) {
+        loop {
+            let (victim, request, choice) = {
+                let generator = &mut *self.generator.lock();
+                let victim = one(&mut generator.rng, &generator.victims);
+                (
+                    victim,
+                    generator.request(),
+                    generator.rng.random_range(0..20),
+                )
+            };
+            if choice == 0 {
+                let frame = self.generator.lock().watch().encode().unwrap();
+                let _ = self.any_id().request(&victim, frame).await;
+            } else {
+                self.send(&victim, &request, choice == 1).await;
+            }
+        }
+    }
+
+    /// Writes, rewrites and deletes 32 records for each batch.
+    pub(super) async fn fill(&self, victim: &Peer, batches: usize) {
+        for _ in 0..batches {
+            let requests = self.generator.lock().junk();
+            for request in &requests {
+                self.send(victim, request, false).await;
+            }
+        }
+    }
+
+    pub(super) async fn send(&self, to: &Peer, request: &Request, client_mode: bool) {
+        let frame = self
+            .codec
+            .encode_request(self.network.now(), client_mode, request);
+        let _ = self.any_id().request(to, frame.unwrap()).await;
+    }
+
+    fn any_id(&self) -> &MemoryTransport {
+        let index = self
+            .generator
+            .lock()
+            .rng
+            .random_range(0..self.transports.len());
+        &self.transports[index]
+    }
+
+    async fn answer(self: Arc<Self>, own: Peer, inbound: Inbound<SocketAddr, MemoryReply>) {
+        let (mut frame, pace, form) = self.choose_answer(own, inbound.from, inbound.frame);
+        let previous = std::mem::replace(&mut *self.previous_answer.lock(), frame.clone());
+        match form {
+            Form::Valid | Form::Reset => {}
+            Form::Rejected(reason) => frame = self.encode(&Response::Rejected(reason)),
+            Form::Replayed => frame = previous,
+            Form::Truncated => frame.truncate(frame.len() / 2),
+        }
+
+        match pace {
+            Pace::Prompt => {}
+            Pace::After(delay) => sleep(delay).await,
+            Pace::Trickle => frame = [TRICKLE, &frame].concat().into(),
+            Pace::Never => return sleep(2 * MINUTE).await,
+        }
+        if !matches!(form, Form::Reset) {
+            inbound.reply.send(frame).await;
+        }
+    }
+
+    fn choose_answer(&self, own: Peer, from: Peer, frame: Bytes) -> (Bytes, Pace, Form) {
+        let generator = &mut *self.generator.lock();
+        let pace = one(&mut generator.rng, &generator.tactics.paces);
+        let form = one(&mut generator.rng, &generator.tactics.forms);
+        if Watch::is_kind_of(&frame) {
+            return (generator.changes().encode().unwrap(), pace, form);
+        }
+
+        let request = self
+            .codec
+            .decode_request(self.network.now(), frame)
+            .unwrap()
+            .request;
+        let is_exempt = request == Request::Ping && generator.tactics.answers_pings;
+        let frame = self.encode(&generator.response(own, from, request));
+        if is_exempt {
+            (frame, Pace::Prompt, Form::Valid)
+        } else {
+            (frame, pace, form)
+        }
+    }
+
+    fn encode(&self, response: &Response<SocketAddr>) -> Bytes {
+        self.codec
+            .encode_response(self.network.now(), response)
+            .unwrap()
+    }
+}
+
+/// The transport of an honest node. The simulated network has no packets, so this transport delays
+/// marked answers, and reports their progress as QUIC would.
+pub(super) struct Trickling(pub(super) MemoryTransport);
+
+impl Transport for Trickling {
+    type Address = SocketAddr;
+    type Reply = MemoryReply;
+    type Error = MemoryError;
+
+    async fn request_with_progress(
+        &self,
+        to: &Peer,
+        frame: Bytes,
+        progress: &(dyn Fn(bool) + Sync),
+    ) -> Result<Answer, MemoryError> {
+        let mut answer = self.0.request_with_progress(to, frame, progress).await?;
+        if answer.frame.starts_with(TRICKLE) {
+            for _ in 0..250 {
+                progress(true);
+                sleep(Duration::from_millis(100)).await;
+            }
+            answer.frame = answer.frame.slice(TRICKLE.len()..);
+        }
+        Ok(answer)
+    }
+
+    async fn request(&self, to: &Peer, frame: Bytes) -> Result<Answer, MemoryError> {
+        self.request_with_progress(to, frame, &|_| ()).await
+    }
+
+    fn local(&self) -> Peer {
+        self.0.local()
+    }
+
+    async fn identify(&self, address: &SocketAddr) -> Result<Peer, MemoryError> {
+        self.0.identify(address).await
+    }
+
+    async fn accept(&self) -> Option<Inbound<SocketAddr, MemoryReply>> {
+        self.0.accept().await
+    }
+
+    async fn close(&self) {
+        self.0.close().await;
+    }
+
+    fn stats(&self) -> TransportStats {
+        self.0.stats()
+    }
+}
