@@ -10,7 +10,7 @@ use super::Kademlia;
 use super::timers::Timer;
 use crate::limits::source::Source;
 use crate::lookup::{Delays, Lookup, MIN_LATE_PEERS, SlowSubnets};
-use crate::query::requests::{PendingRequest, RequestEnd, RequestState};
+use crate::query::requests::{Deadlines, PendingRequest, RequestEnd, RequestState};
 use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Instant, NetworkKind};
@@ -195,13 +195,9 @@ impl<A: Address> Kademlia<A> {
     /// The time of a response as a sample for the timeouts, which all peers share. It is at most
     /// 250 ms by default, unless the previous slower response came from another subnet.
     pub(super) fn limit_sample(&mut self, from: &Contact<A>, elapsed: Duration) -> Duration {
-        let limit = self.config.tuning.timeouts.initial / 8;
-        if elapsed <= limit
-            || self.config.network_kind != NetworkKind::Open
-            || from.address.subnets().is_none()
-        {
+        let Some(limit) = self.exceeded_sample_limit(from, elapsed) else {
             return elapsed;
-        }
+        };
 
         let subnet = Source::of(from);
         let recent = self.recent_delays.get_or_insert_default();
@@ -212,6 +208,32 @@ impl<A: Address> Kademlia<A> {
         } else {
             elapsed
         }
+    }
+
+    /// Gives a distant contact two of its round trips, up to 2 s by default. The shared timeouts know
+    /// only its [limited samples](Self::limit_sample), and would take it for dead.
+    pub(super) fn allow_for_distance(
+        &self,
+        contact: &Contact<A>,
+        rtt: Duration,
+        deadlines: &mut Deadlines,
+    ) {
+        if self.exceeded_sample_limit(contact, rtt).is_some() {
+            let needed = rtt
+                .saturating_mul(2)
+                .min(self.config.tuning.timeouts.initial);
+            deadlines.abandon = deadlines.abandon.max(needed);
+            deadlines.fail = deadlines.fail.max(needed);
+        }
+    }
+
+    /// The limit for the samples of a peer, if it has a limit and this time exceeds it.
+    fn exceeded_sample_limit(&self, peer: &Contact<A>, time: Duration) -> Option<Duration> {
+        let limit = self.config.tuning.timeouts.initial / 8;
+        let is_exceeded = time > limit
+            && self.config.network_kind == NetworkKind::Open
+            && peer.address.subnets().is_some();
+        is_exceeded.then_some(limit)
     }
 
     /// Whether this node, its live contacts and these candidates are at least three subnets without the

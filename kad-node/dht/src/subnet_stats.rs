@@ -32,7 +32,7 @@ pub struct TopSubnets {
     /// The counted bytes of the records that a subnet has written.
     pub stored_bytes: Vec<(Subnet, u64)>,
     /// The counted bytes of the records that a subnet has passed on in repairs. Honest neighbours pass
-    /// on the records of an attacker, so this list alone is no reason for a ban.
+    /// on the records of an attacker, so this list alone does not justify a ban.
     pub passed_on_bytes: Vec<(Subnet, u64)>,
     /// The records of a subnet that were invalid, or that the validator has not accepted.
     pub invalid_records: Vec<(Subnet, u64)>,

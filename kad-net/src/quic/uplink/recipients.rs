@@ -1,4 +1,4 @@
-//! Distinguishes the delays and losses of one recipient from those of the uplink, which all
+//! Distinguishes the delays and losses of one recipient from congestion of the uplink, which all
 //! recipients see.
 
 use std::collections::VecDeque;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kad_core::Verdict;
 use kad_core::protocol::Request;
-use kad_node::testing::{self, Network};
+use kad_node::testing::{self, AccessLink, Network};
 use kad_node::{Contact, Decision, Entry, Kind, Node, NodeId, RecordOrigin, Validator, topic_key};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -295,5 +295,30 @@ fn a_batch_beyond_the_quota_of_the_validator_is_slowed_and_not_refused() {
             nodes[0].immutable().put_many(values).await.unwrap().failed,
             0
         );
+    });
+}
+
+#[test]
+fn a_distant_node_keeps_its_vote_beside_a_subnet_that_answers_only_pings() {
+    testing::run(72, async |network| {
+        network.set_latency(Duration::from_millis(10)..=Duration::from_millis(40));
+        let mut nodes = network.start_many(2, builder()).await.unwrap();
+        let distant = AccessLink {
+            round_trip: Duration::from_millis(700),
+            ..AccessLink::IDEAL
+        };
+        nodes.push(network.start_behind(builder(), distant).await.unwrap());
+
+        let swarm = one_id(&network, &nodes);
+        swarm.join(1).await;
+        swarm.attack(Tactics {
+            paces: vec![Pace::Never],
+            ..Tactics::inconspicuous()
+        });
+
+        for name in (0..20).map(|number| format!("{number}")) {
+            assert_eq!(nodes[0].get(&name).await.unwrap(), None);
+            nodes[0].signed().put(name, "x").expected(0).await.unwrap();
+        }
     });
 }
