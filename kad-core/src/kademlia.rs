@@ -29,6 +29,7 @@ mod repair;
 mod replication;
 mod requests;
 mod serving;
+mod slow_holders;
 mod slow_subnets;
 mod store;
 mod storing_nodes;

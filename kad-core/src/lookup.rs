@@ -38,7 +38,7 @@ mod shortlist;
 
 use alloc::vec::Vec;
 
-pub(crate) use self::delays::{Delays, SlowSubnets};
+pub(crate) use self::delays::{Delays, MIN_ALLOWANCE, SlowSubnets};
 use self::paths::PathCheck;
 pub(crate) use self::recent::RecentHolders;
 pub(crate) use self::referrers::Referrers;
@@ -68,6 +68,8 @@ pub(crate) struct LookupConfig {
     /// The next request goes to the fastest of this many closest candidates that were not asked
     /// yet.
     pub(crate) choices: usize,
+    /// The subnet whose nodes are the last of these choices.
+    pub(crate) slow_source: Option<u64>,
     /// Whether one request is in flight throughout, besides at most alpha late or abandoned ones.
     /// Slow responses then slow down the lookup, which adds little to the queue of an overloaded
     /// peer, link or processor.
@@ -97,6 +99,7 @@ impl LookupConfig {
             parallelism_near: parallelism,
             parallelism_far: parallelism,
             choices: usize::MAX,
+            slow_source: None,
             is_sequential: false,
             eager: true,
             median_rtt: Duration::ZERO,
@@ -257,6 +260,22 @@ impl<A: Address> Lookup<A> {
         is_wider
     }
 
+    /// Continues until the closest nodes by distance alone have answered too. False if it already
+    /// ranks by distance.
+    pub(crate) fn rank_by_distance(&mut self) -> bool {
+        let is_changed = self.config.order == NetworkKind::Open;
+        if is_changed {
+            self.config.order = NetworkKind::Cluster;
+            self.shortlist.rank_by_distance();
+        }
+        is_changed
+    }
+
+    /// A candidate with the address in use.
+    pub(crate) fn contact(&self, id: NodeId) -> Option<Contact<A>> {
+        self.shortlist.contact(self.shortlist.get(id)?)
+    }
+
     /// How many hops away a candidate is: 1 for a seed, one more than the peer that returned it for
     /// the others.
     pub(crate) fn depth(&self, id: NodeId) -> Option<u8> {
@@ -350,6 +369,15 @@ impl<A: Address> Lookup<A> {
     /// and, outside of the radius, those of the remaining hops: one, and one more for every five
     /// bits.
     fn estimated_cost(&self, candidate: &Candidate<A>) -> u64 {
+        if let Some(slow) = self.config.slow_source
+            && self
+                .shortlist
+                .contact(candidate)
+                .is_some_and(|peer| peer.subnet() == Some(slow))
+        {
+            return u64::MAX;
+        }
+
         let rtt = u64::from(candidate.hint.rtt);
         if candidate.distance <= self.config.result_radius {
             return rtt;

@@ -8,7 +8,7 @@
 //! | `find_value.rs`, `store.rs` | reading; writing |
 //! | `call.rs`, `single.rs` | a request of the application along a lookup; one request to one contact |
 //! | `task.rs` | the interface that each of these tasks implements |
-//! | `requests.rs`, `transfer_times.rs` | requests in flight and their timeouts; slow peers in bulk transfers |
+//! | `requests.rs`, `transfer_times.rs`, `upload.rs` | requests in flight and their timeouts; slow peers in bulk transfers |
 //! | `outcome.rs`, `listing.rs`, `trace.rs` | the results |
 
 mod bootstrap;
@@ -23,6 +23,7 @@ mod store;
 pub(crate) mod task;
 mod trace;
 mod transfer_times;
+mod upload;
 
 use alloc::vec::Vec;
 
@@ -34,6 +35,7 @@ pub(crate) use self::single::SingleRequest;
 pub(crate) use self::store::{StoreReason, StoreTask};
 use self::trace::Trace;
 use self::transfer_times::TransferTimes;
+pub(crate) use self::upload::Upload;
 use crate::driver::config::{QUERY_TIMEOUT, RequestTimeouts};
 use crate::lookup::{Lookup, Referrers};
 use crate::protocol::message::{MAX_CLOSER, Response};
@@ -60,6 +62,8 @@ pub(crate) struct Query<A> {
     /// When records were last transferred; at first when the query started.
     pub(crate) timeout_from: Instant,
     transfer_times: TransferTimes,
+    /// `None` unless it is an upload in an open network.
+    pub(crate) upload: Option<Upload>,
     last_rtt: Duration,
     pub(crate) last_error: QueryError,
     pub(crate) stats: QueryStats,
@@ -129,6 +133,7 @@ impl<A: Address> Query<A> {
             started: now,
             timeout_from: now,
             transfer_times: TransferTimes::default(),
+            upload: None,
             last_rtt: Duration::ZERO,
             last_error: QueryError::Unanswered,
             stats: QueryStats::default(),
@@ -365,6 +370,38 @@ impl<A: Address> Query<A> {
             Task::Publish(_) | Task::AntiEntropy(_) | Task::Census(_) | Task::IncomingOffer(_) => {
                 false
             }
+        }
+    }
+
+    /// Whether it writes a large value, or many records.
+    pub(crate) const fn is_upload(&self) -> bool {
+        self.is_large_write() || matches!(self.task, Task::Publish(_))
+    }
+
+    pub(crate) const fn is_large_write(&self) -> bool {
+        matches!(&self.task, Task::Store(task) if task.is_offered())
+    }
+
+    /// Whether it extends the TTL of values whose bytes this node does not have.
+    pub(crate) fn is_extension(&self) -> bool {
+        matches!(&self.task, Task::Publish(task) if task.is_extension())
+    }
+
+    /// Lets the holders of an upload get its values without this subnet.
+    pub(crate) fn avoid_source(&mut self, subnet: u64) {
+        match &mut self.task {
+            Task::Store(task) => task.avoid_source(subnet),
+            Task::Publish(task) => task.avoid_source(subnet),
+            _ => {}
+        }
+    }
+
+    /// Whether it is a write whose current records all have a majority.
+    pub(crate) fn has_majority(&self) -> bool {
+        match (&self.task, &self.lookup) {
+            (Task::Store(task), Some(lookup)) => task.has_majority(lookup),
+            (Task::Publish(task), Some(lookup)) => task.has_majority(lookup),
+            _ => false,
         }
     }
 

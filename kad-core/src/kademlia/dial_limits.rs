@@ -95,7 +95,10 @@ impl<A: Address> Kademlia<A> {
         for request in self.requests.values() {
             let other = &request.contact;
             is_dialled |= other == contact;
-            if at_host.contains(&other) || !is_at(&other.address, NARROW) || self.is_in_table(other)
+            if request.is_connected()
+                || at_host.contains(&other)
+                || !is_at(&other.address, NARROW)
+                || self.is_in_table(other)
             {
                 continue;
             }

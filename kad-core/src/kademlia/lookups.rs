@@ -23,7 +23,7 @@ const WRITE_PARALLELISM: usize = 2;
 
 /// Requests in flight on the way to the target when a bucket is refreshed or a record is
 /// republished. These lookups may take longer.
-pub(super) const MAINTENANCE_PARALLELISM: usize = 1;
+const MAINTENANCE_PARALLELISM: usize = 1;
 
 impl<A: Address> Kademlia<A> {
     /// A lookup of the k nodes closest to a key by distance alone.
@@ -65,12 +65,17 @@ impl<A: Address> Kademlia<A> {
             .without_path_check()
     }
 
-    /// A lookup of this node's id.
-    pub(super) fn own_lookup(&mut self, parallelism: usize, seeds: Vec<Contact<A>>) -> Lookup<A> {
+    /// A lookup of this node's id that refreshes its neighbourhood.
+    pub(super) fn own_lookup(&mut self) -> Lookup<A> {
+        self.node_lookup(self.local_id().to_key(), MAINTENANCE_PARALLELISM)
+            .without_path_check()
+    }
+
+    /// The lookup of this node's id with which it joins.
+    pub(super) fn bootstrap_lookup(&mut self, seeds: Vec<Contact<A>>) -> Lookup<A> {
         let config = LookupConfig {
-            order: NetworkKind::Cluster,
             wants_holders: false,
-            ..self.lookup_config(self.config.k, parallelism)
+            ..self.lookup_config(self.config.k, self.config.alpha)
         };
         let seeds = seeds.into_iter().map(Seed::from).collect();
         let lookup = self.lookup_with(self.local_id().to_key(), config, seeds);

@@ -4,7 +4,6 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::lookups::MAINTENANCE_PARALLELISM;
 use super::timers::Timer;
 use crate::lookup::Lookup;
 use crate::query::{FindNode, Query, Task};
@@ -75,7 +74,7 @@ impl<A: Address> Kademlia<A> {
         if !client_mode {
             // A lookup of this node's id announces it to its neighbourhood. Another one follows
             // some seconds later, because a request that was sent in client mode may arrive last.
-            let lookup = self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new());
+            let lookup = self.own_lookup();
             self.start_refresh(lookup);
             let now = self.now.monotonic;
             self.maintenance.restart(&self.config, &mut self.rng, now);
@@ -108,7 +107,7 @@ impl<A: Address> Kademlia<A> {
         {
             self.stats.refreshes += 1;
             let mut lookup = if bucket > 0 && first_sparse_bucket(&self.table, k) == Some(bucket) {
-                self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new())
+                self.own_lookup()
             } else {
                 self.bucket_lookup(bucket)
             };

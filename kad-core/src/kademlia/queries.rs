@@ -19,7 +19,7 @@ use crate::operation::{Search, Write};
 use crate::protocol::call::Call;
 use crate::protocol::message::{FindValue, Request, Want};
 use crate::query::outcome::{Finished, QueryStats};
-use crate::query::requests::{OFFER_TIMEOUT, RequestState};
+use crate::query::requests::{OFFER_TIMEOUT, RequestEnd, RequestState};
 use crate::query::task::{QueryAction, record_query};
 use crate::query::{
     Bootstrap, CallTask, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, StoreReason,
@@ -166,7 +166,7 @@ impl<A: Address> Kademlia<A> {
             Command::Bootstrap { mut contacts } => {
                 contacts.truncate(MAX_SEEDS);
                 self.on_bootstrap_started(&contacts);
-                let lookup = self.own_lookup(alpha, contacts);
+                let lookup = self.bootstrap_lookup(contacts);
                 (Task::Bootstrap(Bootstrap::default()), Some(lookup))
             }
             Command::Ping { contact } => (Task::Single(SingleRequest::ping(contact)), None),
@@ -249,6 +249,7 @@ impl<A: Address> Kademlia<A> {
                 config.parallelism_far = 1;
                 config.parallelism_near = 1;
                 config.choices = LARGE_READ_CHOICES;
+                config.slow_source = self.slowest_source();
             }
             // Fetching a value from several holders concurrently wastes bandwidth, but one more
             // request finds a fast holder.
@@ -303,7 +304,9 @@ impl<A: Address> Kademlia<A> {
 
     /// Starts a query: of the application if it has an id, else of this node.
     pub(super) fn start(&mut self, id: Option<QueryId>, task: Task<A>, lookup: Option<Lookup<A>>) {
-        let query = Query::new(id, task, lookup, self.now.monotonic);
+        let mut query = Query::new(id, task, lookup, self.now.monotonic);
+        self.begin_upload(&mut query);
+
         let deadline = query.next_deadline(self.now.monotonic);
         let handle = self.queries.insert(query);
         self.timers.set(Timer::Query(handle), deadline);
@@ -400,7 +403,14 @@ impl<A: Address> Kademlia<A> {
         let referrers = self.queries[handle].referrers(contact.id);
         let dial = referrers.map_or(Dial::Now, |referrers| self.may_dial(&contact, referrers));
         let query = &mut self.queries[handle];
-        if dial == Dial::Now {
+        if query
+            .upload
+            .as_ref()
+            .is_some_and(|upload| upload.has_dropped(&contact))
+        {
+            query.on_failure(contact.id);
+            self.on_voter_failed(handle, &contact, RequestEnd::Late);
+        } else if dial == Dial::Now {
             self.send(contact, request, Some(handle));
         } else if dial == Dial::Later && query.defer(contact.id) {
             let retry = self.now.monotonic + DIAL_RETRY_DELAY;
@@ -473,8 +483,11 @@ impl<A: Address> Kademlia<A> {
         if let Some(lookup) = &mut query.lookup {
             lookup.resume();
         }
+
+        self.bypass_stalled_sources(handle);
         self.advance(handle);
         self.end_requests_of_slow_subnet(handle);
+        self.drop_straggler(handle);
     }
 
     /// Abandons the requests of a bulk transfer to peers that are much slower than the others. The

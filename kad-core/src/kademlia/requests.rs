@@ -80,10 +80,12 @@ impl<A: Address> Kademlia<A> {
             Some(lookup) if !self.is_in_table(&contact) => lookup.referrers(contact.id),
             _ => Referrers::default(),
         };
+        let source = query.and_then(|query| self.source_of(query, &contact, &request));
         let handle = self.requests.insert(PendingRequest {
             contact: contact.clone(),
             query,
             referrers,
+            source,
             kind,
             created: now,
             sent: now,
@@ -160,8 +162,10 @@ impl<A: Address> Kademlia<A> {
         }
         let query = request.query.and_then(|query| self.queries.get(query));
         if has_records && query.is_some_and(Query::is_large_read) {
-            self.timeouts
-                .sample_large_read(now.since(request.sent), value_bytes(&response));
+            if self.is_large_read_sample(request) {
+                self.timeouts
+                    .sample_large_read(now.since(request.sent), value_bytes(&response));
+            }
         } else if !request.kind.waits_for_disk() {
             let expected =
                 TimeoutEstimator::expected(self.table.get(from.id).as_ref(), request.sent);
@@ -309,6 +313,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Removes a request from everything that refers to it.
     fn take_request(&mut self, handle: Handle) -> Option<PendingRequest<A>> {
+        self.measure_source(handle);
         let request = self.requests.remove(handle)?;
         self.timers.clear(Timer::Request(handle));
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {

@@ -7,16 +7,18 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
+use super::slow_holders::SlowHolders;
 use super::timers::Timer;
 use crate::limits::source::Source;
 use crate::lookup::{Delays, Lookup, MIN_LATE_PEERS, SlowSubnets};
+use crate::query::Query;
 use crate::query::requests::{Deadlines, PendingRequest, RequestEnd, RequestState};
 use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Instant, NetworkKind};
 
 /// How often a query looks for slow subnets.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long all lookups ignore the contacts of a subnet that has made contacts up. An operation has
 /// several queries, and each would otherwise lose the same time again.
@@ -29,6 +31,7 @@ pub(super) struct RecentDelays {
     responder: Source,
     /// The latest subnet that has made contacts up, and until when lookups ignore its contacts.
     referrer: Option<(u64, Instant)>,
+    pub(super) holders: SlowHolders,
 }
 
 impl<A: Address> Kademlia<A> {
@@ -71,6 +74,10 @@ impl<A: Address> Kademlia<A> {
             && self.now.monotonic < until
         {
             slow.add_referrer(subnet);
+        }
+        if query.is_some_and(Query::is_large_write) {
+            self.dropped_stragglers()
+                .for_each(|subnet| slow.add_responder(subnet));
         }
 
         if !slow.is_empty() {
@@ -137,10 +144,17 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Wakes a waiting query of the application as soon as a subnet may be slow.
+    /// Wakes a waiting upload, or a query of the application, as soon as a subnet may be slow.
     pub(super) fn schedule_slow_subnet_check(&mut self, handle: Handle) {
         let now = self.now.monotonic;
         let query = &self.queries[handle];
+        let is_to_subnet = |&request| self.requests[request].contact.subnet().is_some();
+        if query.upload.is_some() && query.requests.iter().any(is_to_subnet) {
+            return self
+                .timers
+                .set_by(Timer::Query(handle), now + CHECK_INTERVAL);
+        }
+
         let lookup = query.lookup.as_ref().filter(|_| query.id.is_some());
         if let Some(first) = lookup.and_then(|lookup| lookup.delays.first_deadline()) {
             self.timers
@@ -179,7 +193,11 @@ impl<A: Address> Kademlia<A> {
             return;
         }
 
-        for request in stragglers {
+        self.end_late_requests(stragglers);
+    }
+
+    pub(super) fn end_late_requests(&mut self, requests: Vec<Handle>) {
+        for request in requests {
             // The request no longer shows whether a contact is dead.
             let contact = self
                 .requests
@@ -238,7 +256,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether this node, its live contacts and these candidates are at least three subnets without the
     /// peers that are left out. A joining node has candidates, but few contacts.
-    fn can_do_without(
+    pub(super) fn can_do_without(
         &self,
         candidates: impl IntoIterator<Item = Contact<A>>,
         is_left_out: impl Fn(&Contact<A>) -> bool,

@@ -226,6 +226,7 @@ impl<A: Address> Kademlia<A> {
 
     /// The query of a late request asks another peer as well.
     fn hedge(&mut self, late: Handle) {
+        self.measure_source(late);
         let request = &self.requests[late];
         if let Some(handle) = request.query
             && let Some(query) = self.queries.get_mut(handle)

@@ -14,7 +14,7 @@
 //! A peer can name made-up ids in the subnet of a victim. So the unanswered contacts of a single
 //! referrer never count for the response time of another subnet.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -24,7 +24,7 @@ use crate::{Address, Duration, Instant};
 
 /// The time that each subnet may take, however fast the other subnets are: a handshake and a
 /// request across the world.
-const MIN_ALLOWANCE: Duration = Duration::from_millis(600);
+pub(crate) const MIN_ALLOWANCE: Duration = Duration::from_millis(600);
 
 /// A subnet may take 3 times as long as the median of the other subnets.
 const ALLOWANCE_FACTOR: u32 = 3;
@@ -57,6 +57,11 @@ impl SlowSubnets {
         address
             .subnets()
             .is_some_and(|subnets| self.responders.contains(&subnets.narrow))
+    }
+
+    pub(crate) fn add_responder(&mut self, subnet: u64) {
+        self.responders.push(subnet);
+        self.referrers.push(subnet);
     }
 
     pub(crate) fn add_referrer(&mut self, subnet: u64) {
@@ -207,9 +212,12 @@ impl Delays {
             (!may_be_made_up).then_some(wait.subnet)
         }));
 
+        let suspects = self.referrers_of_unknown_subnets(now);
+
         // Honest peers name the ids of a slow subnet too.
         let mut referrers = outliers(&self.times(now, |wait| {
-            let is_explained = responders.contains(&wait.subnet);
+            let is_explained = responders.contains(&wait.subnet)
+                || wait.referrer.is_some() && suspects.contains(&wait.subnet);
             (!is_explained).then(|| wait.referrer.unwrap_or(wait.subnet))
         }));
         referrers.extend(&responders);
@@ -218,6 +226,18 @@ impl Delays {
             responders,
             referrers,
         }
+    }
+
+    /// The subnets that are slow even without the silent contacts in subnets that have answered. Such
+    /// a contact may be the fault of either subnet.
+    fn referrers_of_unknown_subnets(&self, now: Instant) -> Vec<u64> {
+        let proven = self.0.iter().filter(|wait| wait.referrer.is_none());
+        let known = BTreeSet::from_iter(proven.map(|wait| wait.subnet));
+
+        outliers(&self.times(now, |wait| match wait.referrer {
+            Some(_) if known.contains(&wait.subnet) => None,
+            referrer => referrer.or(Some(wait.subnet)),
+        }))
     }
 
     /// For each subnet, the referrer whose unanswered contacts in that subnet have taken longest.
@@ -321,6 +341,17 @@ mod tests {
     fn made_up_contacts_count_for_their_referrer_and_not_for_its_victims() {
         let made_up = [1, 2, 3].map(|victim| (victim, Some(9), 100, 2000));
         assert_eq!(slow(&[FAST, made_up].concat()), (Vec::new(), [9].into()));
+    }
+
+    #[test]
+    fn a_subnet_cannot_hide_its_made_up_contacts_behind_the_referrer_of_its_silent_id() {
+        let requests = [
+            (1, None, 0, 100),
+            (9, None, 100, 200),
+            (9, Some(1), 100, 2000),
+            (5, Some(9), 200, 2000),
+        ];
+        assert_eq!(slow(&requests), (Vec::new(), [9].into()));
     }
 
     #[test]

@@ -184,6 +184,13 @@ impl<A: Address> Shortlist<A> {
         }
     }
 
+    pub(super) fn rank_by_distance(&mut self) {
+        self.kind = NetworkKind::Cluster;
+        self.is_reordered = false;
+        self.candidates
+            .sort_unstable_by_key(|candidate| candidate.distance);
+    }
+
     /// Lets one more candidate become a result.
     pub(super) const fn extend_reach(&mut self) {
         self.reach = self.reach.saturating_add(1);

@@ -3,6 +3,9 @@
 //! Lookups are exact if every node knows its neighbours and one node of each bucket (Kademlia
 //! paper, section 3). Further contacts save hops, and each costs a handshake, so they follow in the
 //! background (`routing/maintenance/filling.rs`).
+//!
+//! In an open network, the first lookup begins in the order of holders. By distance alone, the ids of
+//! one subnet could be all of its results, and this node would take that subnet for the network.
 
 use crate::lookup::{Lookup, Step};
 use crate::query::outcome;
@@ -50,7 +53,14 @@ impl<A: Address> QueryTask<A> for Bootstrap {
         if self.has_found_contact(lookup) {
             return QueryAction::NextBucket;
         }
-        match lookup.next() {
+
+        let mut step = lookup.next();
+        let has_met_subnets = step == Step::Done || lookup.waits_only_for_late_peers();
+        if has_met_subnets && lookup.rank_by_distance() {
+            step = lookup.next();
+        }
+
+        match step {
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
             // A peer that has just died must not delay a node that the others know by now.
             Step::Wait if !self.is_announced && lookup.waits_only_for_late_peers() => {

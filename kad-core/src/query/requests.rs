@@ -128,6 +128,8 @@ pub(crate) struct PendingRequest<A> {
     pub(crate) query: Option<Handle>,
     /// The peers that named its address, unless that was proven.
     pub(crate) referrers: Referrers,
+    /// The subnet that gets or passes on a large value (`kademlia/slow_holders.rs`).
+    pub(crate) source: Option<u64>,
     pub(crate) kind: RequestKind,
     /// When the core output it.
     pub(crate) created: Instant,
@@ -251,6 +253,11 @@ impl<A> PendingRequest<A> {
         } else {
             UPLINK_TIMEOUT
         }
+    }
+
+    /// Whether bytes have got through to or from the peer, so that its dial has ended.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.state != RequestState::Sending && self.last_progress > self.created
     }
 
     /// Whether it is a PING that checks whether a peer is alive.

@@ -120,6 +120,10 @@ impl<A: Address> StoreTask<A> {
         self.replicas.is_offered
     }
 
+    pub(super) fn avoid_source(&mut self, subnet: u64) {
+        self.replicas.avoid_source(subnet);
+    }
+
     /// A read repair: stores a record at these contacts, without a lookup.
     pub(crate) fn at(
         record: Record,
@@ -225,16 +229,27 @@ impl<A: Address> StoreTask<A> {
             && !self.suspects_cluster(lookup)
     }
 
-    /// A likely holder that was asked only for contacts. It gets the record while the lookup still
-    /// waits for other peers, which may be dead.
-    fn skipped_holder(&self, lookup: &Lookup<A>) -> Option<Contact<A>> {
+    /// Sends the record to a likely holder that has answered, while the lookup still waits for other
+    /// peers, which may be dead.
+    fn send_early(&mut self, lookup: &Lookup<A>) -> Option<QueryAction<A>> {
+        // In an open network, one late peer must not keep a large value from all other holders.
+        let uploads = self.is_offered()
+            && self.policy.kind == NetworkKind::Open
+            && lookup.waits_only_for_late_peers();
         let is_near = lookup.has_converged() || lookup.waits_only_for_late_peers();
-        if self.wait == Wait::All || !is_near || self.suspects_cluster(lookup) {
+        if self.wait == Wait::All && !uploads || !is_near || self.suspects_cluster(lookup) {
             return None;
         }
-        lookup
+
+        let is_holder = |peer: &Contact<A>| lookup.is_among_closest(peer.id);
+        let skipped = lookup
             .results()
-            .find(|peer| !self.replicas.contains(peer.id) && lookup.is_among_closest(peer.id))
+            .find(|peer| !self.replicas.contains(peer.id) && is_holder(peer));
+        match skipped {
+            Some(holder) => Some(self.add_replica(holder)),
+            None if uploads => self.follow_up_offers(lookup.results().filter(is_holder)),
+            None => None,
+        }
     }
 
     /// Whether the local replica has yet to be written, and may be.
@@ -300,10 +315,7 @@ impl<A: Address> StoreTask<A> {
         {
             return self.add_replica(contact);
         }
-        if let Some(action) = lookup
-            .results()
-            .find_map(|contact| self.follow_up_offer(contact))
-        {
+        if let Some(action) = self.follow_up_offers(lookup.results()) {
             return action;
         }
         self.knows_closest = true;
@@ -417,11 +429,20 @@ impl<A: Address> StoreTask<A> {
         self.request(contact, next)
     }
 
-    /// Sends a value to a node that was offered it and wants it.
-    fn follow_up_offer(&mut self, contact: Contact<A>) -> Option<QueryAction<A>> {
-        let next = self.replicas.next_for(contact.id);
-        let is_waiting = self.replicas.is_waiting(contact.id) && next != Next::Wait;
-        is_waiting.then(|| self.request(contact, next))
+    /// Sends a value to the first of these nodes that was offered it and wants it. Slow sources come
+    /// last.
+    fn follow_up_offers(
+        &mut self,
+        nodes: impl Iterator<Item = Contact<A>>,
+    ) -> Option<QueryAction<A>> {
+        let (node, next) = nodes
+            .filter(|node| self.replicas.is_waiting(node.id))
+            .filter_map(|node| {
+                let next = self.replicas.next_for(node.id);
+                (next != Next::Wait).then_some((node, next))
+            })
+            .min_by_key(|(node, _)| self.replicas.is_slow_source(node))?;
+        Some(self.request(node, next))
     }
 
     fn request(&mut self, contact: Contact<A>, next: Next) -> QueryAction<A> {
@@ -457,10 +478,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         match lookup.next() {
             Step::Ask(contact) if self.may_store(lookup, contact.id) => self.add_replica(contact),
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
-            Step::Wait => match self.skipped_holder(lookup) {
-                Some(holder) => self.add_replica(holder),
-                None => QueryAction::Wait,
-            },
+            Step::Wait => self.send_early(lookup).unwrap_or(QueryAction::Wait),
             Step::Done if self.defence.is_probing() => self.complete_part(lookup, idle),
             Step::Done => self.complete(lookup, idle),
         }

@@ -411,11 +411,25 @@ impl<A: Address> RegionPlacement<A> {
         self.assign_to_next(index);
     }
 
-    /// Bytes of the records in STOREs in flight.
+    /// Bytes of the records in STOREs in flight. In an open network, late STOREs do not count: they
+    /// have left the uplink, and one subnet could otherwise hold up all other subnets.
     fn bytes_in_flight(&self) -> usize {
-        let bytes =
-            |placed: &PlacedRecord<A>| placed.replicas.stores_in_flight() * placed.payload.bytes();
-        self.records.iter().map(bytes).sum()
+        let is_open = self.policy.kind == NetworkKind::Open;
+        let mut bytes = 0;
+        for node in &self.nodes {
+            if is_open && node.is_late && node.contact.subnet().is_some() {
+                continue;
+            }
+
+            let sent = node
+                .sent
+                .iter()
+                .flatten()
+                .filter_map(|&index| self.records.get(index));
+            let stores = sent.filter(|placed| placed.replicas.is_sending_to(node.contact.id));
+            bytes += stores.map(|placed| placed.payload.bytes()).sum::<usize>();
+        }
+        bytes
     }
 
     /// Whether at least half of the nodes that were sent records have answered. Fewer than four do

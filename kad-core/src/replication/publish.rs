@@ -32,7 +32,7 @@ use crate::query::outcome::{self, Placement};
 use crate::query::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
 };
-use crate::quorum::{Voters, Wait};
+use crate::quorum::{Vote, Voters, Wait, majority};
 use crate::record::Slot;
 use crate::replication::summary::Prefix;
 use crate::{
@@ -260,6 +260,35 @@ impl<A: Address> Publish<A> {
                     self.wait.is_met(&tally, self.placement.is_blind)
                 }
             })
+    }
+
+    /// Whether each record that is being sent has a majority, once its local replica is written.
+    pub(crate) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
+        let has_majority = |placed: &PlacedRecord<A>| {
+            let replicas = &placed.replicas;
+            let tally = replicas.tally(&self.voters, Some(lookup), true, |_| true);
+            let local = usize::from(replicas.is_local_holder && replicas.local_verdict.is_none());
+            tally.votes(Vote::Yes) + local >= majority(tally.replication_factor())
+        };
+
+        let records = self.placement.records.iter();
+        self.state == State::Sending
+            && records
+                .filter(|placed| !placed.replicas.is_settled())
+                .all(has_majority)
+    }
+
+    pub(crate) fn is_extension(&self) -> bool {
+        self.placement
+            .records
+            .iter()
+            .all(|placed| !placed.payload.has_bytes())
+    }
+
+    pub(crate) fn avoid_source(&mut self, subnet: u64) {
+        for placed in &mut self.placement.records {
+            placed.replicas.avoid_source(subnet);
+        }
     }
 
     /// Whether the records can be sent while the lookup still waits for late nodes. These stay

@@ -24,7 +24,11 @@ use crate::record::{MAX_RECORD, ReplicaClass, Slot};
 use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict};
 
 /// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
-const FETCHES_PER_SOURCE: usize = 4;
+pub(crate) const FETCHES_PER_SOURCE: usize = 4;
+
+/// The most subnets that are avoided as sources of one value. If further sources are slow, so is the
+/// network, and sending the value again would not help.
+const MAX_SLOW_SOURCES: usize = 3;
 
 /// What a write places.
 #[derive(Debug, Clone)]
@@ -135,6 +139,8 @@ pub(crate) struct Replicas<A> {
     /// The number of replicas in a network with enough nodes.
     target: usize,
     replicas: Vec<Replica<A>>,
+    /// The subnets from which other subnets do not fetch the value.
+    slow_sources: Vec<u64>,
     /// Whether this node is one of the closest, so that its replica counts.
     pub(crate) is_local_holder: bool,
     /// The verdict of the local store, once it has replied.
@@ -207,6 +213,7 @@ impl<A: Address> Replicas<A> {
             has_bytes,
             target: policy.replicas(payload.replicas()),
             replicas: Vec::new(),
+            slow_sources: Vec::new(),
             is_local_holder: false,
             local_verdict: None,
         }
@@ -444,9 +451,27 @@ impl<A: Address> Replicas<A> {
         })
     }
 
-    /// STOREs of the record that were not answered yet.
-    pub(crate) fn stores_in_flight(&self) -> usize {
-        self.in_flight(Sent::Record).count()
+    /// No holder in another subnet waits for this subnet, or fetches the value there.
+    pub(crate) fn avoid_source(&mut self, subnet: u64) {
+        if self.is_offered
+            && self.has_bytes
+            && self.slow_sources.len() < MAX_SLOW_SOURCES
+            && !self.slow_sources.contains(&subnet)
+        {
+            self.slow_sources.push(subnet);
+        }
+    }
+
+    pub(crate) fn is_slow_source(&self, node: &Contact<A>) -> bool {
+        self.slow_sources
+            .iter()
+            .any(|&slow| node.subnet() == Some(slow))
+    }
+
+    /// Whether a node has yet to answer a STORE of the record.
+    pub(crate) fn is_sending_to(&self, node: NodeId) -> bool {
+        self.in_flight(Sent::Record)
+            .any(|replica| replica.node.id == node)
     }
 
     fn in_flight(&self, sent: Sent) -> impl Iterator<Item = &Replica<A>> {
@@ -459,15 +484,22 @@ impl<A: Address> Replicas<A> {
     /// What a node that waits for the record is sent next. If nothing is in flight, it is not
     /// [`Next::Wait`].
     pub(crate) fn next_for(&self, node: NodeId) -> Next {
-        let sent = self.get(node).map_or(Sent::Nothing, |replica| replica.sent);
+        let recipient = self.get(node);
+        let sent = recipient.map_or(Sent::Nothing, |replica| replica.sent);
         if !self.is_offered || sent == Sent::Holders {
             return Next::Store;
         }
+
+        // The nodes of a slow subnet still fetch from each other, as they may be the whole network.
+        let is_slow = |replica: &Replica<A>| self.is_slow_source(&replica.node);
+        let is_usable = |source: &Replica<A>| !is_slow(source) || recipient.is_some_and(is_slow);
+
         // A TTL extension names any holders, as one of them may have been sent the value a moment
         // ago.
         let is_source = |replica: &&Replica<A>| {
             !replica.has_failed
                 && replica.is_stored()
+                && is_usable(replica)
                 && (replica.sent == Sent::Record || !self.has_bytes)
         };
         let sources = self.replicas.iter().filter(is_source);
@@ -480,7 +512,8 @@ impl<A: Address> Replicas<A> {
                     .in_flight(Sent::Holders)
                     .filter(|replica| replica.is_late);
                 let are_slow = late.count() >= FETCHES_PER_SOURCE * sources.len();
-                let adds_source = self.has_bytes && are_slow && self.stores_in_flight() == 0;
+                let adds_source =
+                    self.has_bytes && are_slow && self.in_flight(Sent::Record).next().is_none();
                 return if adds_source { Next::Store } else { Next::Wait };
             }
             // A node asks the first holder first. A later source exists because an earlier one was
@@ -495,7 +528,7 @@ impl<A: Address> Replicas<A> {
             return Next::Offer(Vec::new());
         }
         let awaits_source = if self.has_bytes {
-            self.stores_in_flight() > 0
+            self.in_flight(Sent::Record).any(is_usable)
         } else {
             self.in_flight(Sent::Key).next().is_some()
         };

@@ -113,6 +113,13 @@ pub struct Contact<A> {
     pub address: A,
 }
 
+impl<A: Address> Contact<A> {
+    /// The [narrow](Subnets::narrow) subnet of its address; `None` outside of global scope.
+    pub(crate) fn subnet(&self) -> Option<u64> {
+        Some(self.address.subnets()?.narrow)
+    }
+}
+
 impl<A> Contact<A> {
     /// Creates a contact.
     pub const fn new(id: NodeId, address: A) -> Self {

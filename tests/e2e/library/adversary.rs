@@ -10,6 +10,7 @@ mod costs;
 mod messages;
 mod swarm;
 mod tactics;
+mod transfers;
 mod workload;
 
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use kad_node::testing::{self, Network};
-use kad_node::{Builder, Contact, Decision, Node, NodeId, topic_key};
+use kad_node::{Builder, Contact, Decision, ModePolicy, Node, NodeId, topic_key};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -175,7 +176,14 @@ fn simulate(seed: u64, honest: usize, ids: &[Peer], plan: &[Tactics]) -> Vec<Out
             swarm.join(12).await;
 
             let _flood = swarm.attack(tactics.clone());
-            outcomes.push(workload.run().await);
+            let client = builder()
+                .mode(ModePolicy::Client)
+                .bootstrap(nodes[round % honest].local());
+            let newcomer = network
+                .spawn_wrapped(address(100 + round), client, Trickling)
+                .await
+                .unwrap();
+            outcomes.push(workload.run(&newcomer).await);
         }
 
         if plan.iter().any(|tactics| tactics.flood > 0) {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use kad_core::Verdict;
 use kad_core::protocol::Request;
 use kad_node::testing::{self, AccessLink, Network};
-use kad_node::{Contact, Decision, Entry, Kind, Node, NodeId, RecordOrigin, Validator, topic_key};
+use kad_node::{
+    Contact, Decision, Entry, Kind, ModePolicy, Node, NodeId, RecordOrigin, Validator, topic_key,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Semaphore;
@@ -27,7 +29,13 @@ const OWN_WIDE_SUBNETS: Hosts = |node| [21, node as u8, 0, 1];
 const ONE_WIDE_SUBNET: Hosts = |node| [21, 0, node as u8, 1];
 
 /// Starts ids that share `bits` bits with the key of the pair `target`.
-fn start_ids(network: &Network, nodes: &[Node], count: u16, bits: u32, hosts: Hosts) -> Arc<Swarm> {
+pub(super) fn start_ids(
+    network: &Network,
+    nodes: &[Node],
+    count: u16,
+    bits: u32,
+    hosts: Hosts,
+) -> Arc<Swarm> {
     let mut rng = StdRng::seed_from_u64(1);
     let ids = (0..count).map(|number| {
         let mut limbs: [u64; 4] = rng.random();
@@ -250,6 +258,30 @@ fn repair_leaves_the_last_tenth_of_each_store_to_direct_writes() {
             "{fullest}"
         );
         nodes[0].put("a", "b").await.unwrap();
+    });
+}
+
+#[test]
+fn a_joining_node_meets_each_subnet_beside_many_ids_that_make_contacts_up() {
+    testing::run(8, async |network| {
+        let nodes = start_at(&network, (0..3).map(address), builder).await;
+        let swarm = start_ids(&network, &nodes, 60, 0, |id| [66, 0, 0, 1 + id as u8]);
+        swarm.join(100).await;
+        swarm.attack(Tactics {
+            contacts: vec![Contacts::MadeUp],
+            ..Tactics::inconspicuous()
+        });
+
+        for number in 100..120 {
+            let builder = builder()
+                .mode(ModePolicy::Client)
+                .bootstrap(nodes[0].local());
+            let client = network.spawn_at(address(number), builder).await.unwrap();
+            let began = network.elapsed();
+            client.put("a", "b").await.unwrap();
+            let elapsed = network.elapsed() - began;
+            assert!(elapsed < Duration::from_secs(3), "{elapsed:?}");
+        }
     });
 }
 

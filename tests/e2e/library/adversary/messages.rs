@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use kad_core::Verdict;
 use kad_core::protocol::{
     Call, FindValue, Found, MAX_CLOSER, Offered, Request, Response, Space, StoreEntry, Want,
 };
@@ -71,7 +72,15 @@ impl Generator {
                 }
                 self.stored(own, entries[0].key().unwrap_or_default(), entries.len())
             }
-            Request::Offer { entries } => self.stored(own, entries[0].key, entries.len()),
+            Request::Offer { entries } => {
+                let mut response = self.stored(own, entries[0].key, entries.len());
+                if self.tactics.wants_offers
+                    && let Response::Stored { verdicts, .. } = &mut response
+                {
+                    verdicts.fill(Verdict::Wanted);
+                }
+                response
+            }
             Request::Compare { parts } => Response::Compared {
                 differences: parts.iter().map(|_| self.difference()).collect(),
             },

@@ -157,7 +157,7 @@ impl Swarm {
         }
 
         match pace {
-            Pace::Prompt => {}
+            Pace::Prompt | Pace::TrickleReads => {}
             Pace::After(delay) => sleep(delay).await,
             Pace::Trickle => frame = [TRICKLE, &frame].concat().into(),
             Pace::Never => return sleep(2 * MINUTE).await,
@@ -180,6 +180,10 @@ impl Swarm {
             .decode_request(self.network.now(), frame)
             .unwrap()
             .request;
+        let pace = match (pace, &request) {
+            (Pace::TrickleReads, Request::FindValue(_)) => Pace::Trickle,
+            _ => pace,
+        };
         let is_exempt = request == Request::Ping && generator.tactics.answers_pings;
         let frame = self.encode(&generator.response(own, from, request));
         if is_exempt {

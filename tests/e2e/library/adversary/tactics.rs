@@ -31,6 +31,8 @@ pub(super) enum Pace {
     /// Bytes of the answer keep arriving for 25 s.
     Trickle,
     Never,
+    /// Only the answers to reads trickle, so that the id is chosen as a source.
+    TrickleReads,
 }
 
 /// The form of an answer.
@@ -83,6 +85,8 @@ pub(super) struct Tactics {
     pub(super) contacts: Vec<Contacts>,
     pub(super) records: Vec<Records>,
     pub(super) verdicts: Vec<Verdict>,
+    /// Whether the ids want each offered value, whatever their verdict on its bytes.
+    pub(super) wants_offers: bool,
     pub(super) coverages: Vec<Coverage>,
     pub(super) stores: bool,
     /// Whether PONGs have a wrong clock, address and kind of network.
@@ -101,6 +105,7 @@ impl Tactics {
             contacts: vec![Contacts::OwnIds],
             records: vec![Records::None],
             verdicts: vec![Verdict::Stored],
+            wants_offers: false,
             coverages: vec![Coverage::Full],
             stores: true,
             has_false_pongs: false,
@@ -125,6 +130,7 @@ impl Tactics {
             short,
             long,
             Pace::Trickle,
+            Pace::TrickleReads,
             Pace::Never,
         ];
         let contacts = [
@@ -150,6 +156,7 @@ impl Tactics {
             contacts: few(rng, &contacts),
             records: few(rng, &records),
             verdicts: few(rng, &verdicts),
+            wants_offers: rng.random_bool(0.7),
             stores: rng.random_bool(0.9),
             has_false_pongs: rng.random_bool(0.3),
             flood: one(rng, &[0, 2, 16]),

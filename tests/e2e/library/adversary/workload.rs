@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kad_core::record::{Content, immutable_key};
 use kad_node::{Change, Key, Kind, Node, NodeError, signed_key, topic_key};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -46,13 +47,16 @@ impl<'a> Workload<'a> {
         }
     }
 
-    pub(super) async fn run(self) -> Outcomes {
+    /// The newcomer is a client that has just begun to join.
+    pub(super) async fn run(self, newcomer: &Node) -> Outcomes {
         tokio::join!(
             join_all(KINDS.map(|kind| self.write_and_delete(kind))),
             self.compare_and_swap(),
             self.write_a_batch(),
             self.watch(),
             self.find_nodes(),
+            self.transfer_a_large_value(),
+            self.join(newcomer),
         );
         self.outcomes.into_inner()
     }
@@ -167,6 +171,37 @@ impl<'a> Workload<'a> {
                 .map(|report| report.failed)
         };
         self.check("put_many", 0, batch).await;
+    }
+
+    /// Holders fetch a value of this size from each other.
+    async fn transfer_a_large_value(&self) {
+        let key_of = |value: &str| immutable_key(Content::PLAIN, value.as_bytes());
+        let value = attacked_name(&format!("{:5000}", self.name), key_of);
+
+        let written = async { self.writer.immutable().put(&value).await.map(drop) };
+        self.check("put of a large value", (), written).await;
+
+        let read = async {
+            self.reader
+                .immutable()
+                .get(key_of(&value))
+                .await
+                .map(|found| found.is_some())
+        };
+        self.check("get of a large value", true, read).await;
+    }
+
+    async fn join(&self, newcomer: &Node) {
+        let name = self.other_name("join");
+        self.check("join", (), async { newcomer.joined().await.map(drop) })
+            .await;
+
+        let written = async { newcomer.put(&name, "x").await.map(drop) };
+        self.check("put of a newcomer", (), written).await;
+
+        let read = get(self.reader, Kind::KeyValue, &name);
+        self.check("get after a newcomer", Read::confirmed("x"), read)
+            .await;
     }
 
     async fn watch(&self) {

@@ -1,0 +1,294 @@
+//! Keeps one subnet of an open network from stalling *uploads*: writes of large values, and bulk
+//! writes.
+//!
+//! An upload has no fixed deadline, because its duration depends on its size. A subnet could delay
+//! it in two roles:
+//!
+//! - The *source* of a value gets its bytes, and the other holders fetch them there
+//!   (`replication/replicas.rs`). If a source stalls, this node sends the value again. The slowest
+//!   recent source is not chosen again, also for large reads. That costs no replica, so a suspicion is
+//!   enough.
+//! - A *straggler* is the only subnet that an upload with a majority still waits for. All uploads
+//!   together wait for it as long as for one silent peer. Then the next nodes take its replicas for
+//!   a minute, unless a quorum needs it.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use super::slow_subnets::CHECK_INTERVAL;
+use crate::lookup::MIN_ALLOWANCE;
+use crate::protocol::message::{Request, Response};
+use crate::query::requests::{PendingRequest, RequestEnd, RequestKind, RequestState};
+use crate::query::{Query, Upload};
+use crate::replication::OFFER_THRESHOLD;
+use crate::replication::replicas::FETCHES_PER_SOURCE;
+use crate::slab::Handle;
+use crate::{Address, Contact, Duration, Instant, Kind, NetworkKind, Verdict};
+
+/// The time for which each upload waits for a source or a straggler. A file keeps so many chunks in
+/// flight that each takes up to 1 s at its slowest holder.
+const UPLOAD_ALLOWANCE: Duration = Duration::from_millis(1200);
+
+/// How long a slow source or a straggler is remembered.
+const MEMORY_DURATION: Duration = Duration::from_secs(60);
+
+/// The most stragglers that are remembered. Uploads keep waiting for further stragglers.
+const MAX_STRAGGLERS: usize = 32;
+
+/// The subnets that have delayed recent uploads.
+#[derive(Debug, Default)]
+pub(super) struct SlowHolders {
+    slowest_source: Option<SlowSource>,
+    /// The source of the latest slow read.
+    slow_read: Option<u64>,
+    stragglers: BTreeMap<u64, Straggler>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SlowSource {
+    subnet: u64,
+    elapsed: Duration,
+    expiry: Instant,
+}
+
+#[derive(Debug)]
+struct Straggler {
+    /// One allowance, and the time in which any upload has waited beyond its allowance.
+    waited: Duration,
+    counted_until: Instant,
+    expiry: Instant,
+}
+
+impl SlowHolders {
+    fn slowest_source(&self, now: Instant) -> Option<SlowSource> {
+        self.slowest_source.filter(|source| now < source.expiry)
+    }
+
+    fn on_slow_source(&mut self, subnet: u64, elapsed: Duration, now: Instant) {
+        let slowest = self.slowest_source(now);
+        if slowest.is_none_or(|slowest| elapsed > slowest.elapsed) {
+            self.slowest_source = Some(SlowSource {
+                subnet,
+                elapsed,
+                expiry: now + MEMORY_DURATION,
+            });
+        }
+    }
+
+    /// An upload has exceeded its allowance, and still waits for this subnet.
+    fn on_straggling(&mut self, subnet: u64, now: Instant) {
+        self.stragglers.retain(|_, known| now < known.expiry);
+        if self.stragglers.len() == MAX_STRAGGLERS && !self.stragglers.contains_key(&subnet) {
+            return;
+        }
+
+        let straggler = self.stragglers.entry(subnet).or_insert(Straggler {
+            waited: UPLOAD_ALLOWANCE,
+            counted_until: now,
+            expiry: now + MEMORY_DURATION,
+        });
+        straggler.waited += now.since(straggler.counted_until).min(CHECK_INTERVAL);
+        straggler.counted_until = now;
+    }
+}
+
+impl<A: Address> Kademlia<A> {
+    fn slow_holders(&mut self) -> &mut SlowHolders {
+        &mut self.recent_delays.get_or_insert_default().holders
+    }
+
+    pub(super) fn slowest_source(&self) -> Option<u64> {
+        let holders = &self.recent_delays.as_ref()?.holders;
+        Some(holders.slowest_source(self.now.monotonic)?.subnet)
+    }
+
+    /// Whether the time of a large read is a sample for the deadlines of such reads. Of consecutive
+    /// slow reads from one subnet, only the first is, or each could be slower than the last.
+    pub(super) fn is_large_read_sample(&mut self, request: &PendingRequest<A>) -> bool {
+        if request.source.is_none() || self.now.monotonic.since(request.sent) <= MIN_ALLOWANCE {
+            return true;
+        }
+
+        let previous = core::mem::replace(&mut self.slow_holders().slow_read, request.source);
+        previous != request.source || !self.can_do_without([], |peer| peer.subnet() == previous)
+    }
+
+    /// Begins to measure a new query, if it is an upload in an open network.
+    pub(super) fn begin_upload(&mut self, query: &mut Query<A>) {
+        let now = self.now.monotonic;
+        if self.config.network_kind == NetworkKind::Open && query.is_upload() {
+            query.upload = Some(Upload::new(now));
+            if let Some(slowest) = self.slowest_source() {
+                query.avoid_source(slowest);
+            }
+        }
+    }
+
+    /// The subnet of the source on which a request depends.
+    pub(super) fn source_of(
+        &self,
+        query: Handle,
+        to: &Contact<A>,
+        request: &Request,
+    ) -> Option<u64> {
+        let query = self.queries.get(query)?;
+        if query.is_large_read() && self.config.network_kind == NetworkKind::Open {
+            return to.subnet();
+        }
+        if query.upload.is_none() || query.is_extension() {
+            return None;
+        }
+
+        match request {
+            Request::Store { entries, .. } => {
+                let mut records = entries.iter().flat_map(|entry| &entry.record);
+                let is_offered = records.any(|record| {
+                    record.kind() == Kind::Immutable && record.as_bytes().len() >= OFFER_THRESHOLD
+                });
+                to.subnet().filter(|_| is_offered)
+            }
+            Request::Offer { entries } => {
+                let source = entries.iter().find_map(|offered| offered.holders.first())?;
+                query.lookup.as_ref()?.contact(*source)?.subnet()
+            }
+            _ => None,
+        }
+    }
+
+    /// A request is late, or ends. Records its time, if it depends on a source.
+    pub(super) fn measure_source(&mut self, handle: Handle) {
+        let Some(request) = self.requests.get(handle) else {
+            return;
+        };
+        let may_be_made_up = !request.referrers.is_empty() && !request.is_connected();
+        let Some(subnet) = request.source.filter(|_| !may_be_made_up) else {
+            return;
+        };
+
+        let now = self.now.monotonic;
+        let elapsed = now.since(request.created);
+        let send_time = request.sent.since(request.created);
+        if let Some(upload) = request.query.and_then(|query| self.upload_of(query)) {
+            upload.send_time = upload.send_time.max(send_time);
+        }
+        if elapsed > MIN_ALLOWANCE {
+            self.slow_holders().on_slow_source(subnet, elapsed, now);
+        }
+    }
+
+    fn upload_of(&mut self, handle: Handle) -> Option<&mut Upload> {
+        self.queries.get_mut(handle)?.upload.as_mut()
+    }
+
+    /// Lets the holders that wait for a stalled source get the value from this node.
+    pub(super) fn bypass_stalled_sources(&mut self, handle: Handle) {
+        let Some(send_time) = self.upload_of(handle).map(|upload| upload.send_time) else {
+            return;
+        };
+
+        // In this time, this node could have sent the value to each of the fetching holders.
+        let rtt = self.timeouts.median_rtt(&self.config.tuning.timeouts);
+        let timeout = UPLOAD_ALLOWANCE.max(FETCHES_PER_SOURCE as u32 * (send_time + rtt));
+
+        let now = self.now.monotonic;
+        for pending in self.queries[handle].requests.clone() {
+            let request = &self.requests[pending];
+            let waited = now.since(request.sent);
+            let has_stalled = request.state != RequestState::Sending && waited >= timeout;
+            let Some(subnet) = request.source.filter(|_| has_stalled) else {
+                continue;
+            };
+
+            self.queries[handle].avoid_source(subnet);
+            if let RequestKind::Offer { entries, .. } = request.kind {
+                self.cancel_fetch(handle, pending, entries);
+            }
+            self.slow_holders().on_slow_source(subnet, waited, now);
+        }
+    }
+
+    /// Ends an OFFER as if its recipient had been unable to fetch the values.
+    fn cancel_fetch(&mut self, query: Handle, offer: Handle, entries: usize) {
+        let holder = self.requests[offer].contact.clone();
+        self.end_request(offer, RequestEnd::Cancelled);
+
+        let wanted = Response::Stored {
+            verdicts: alloc::vec![Verdict::Wanted; entries],
+            closer: Vec::new(),
+        };
+        let result = self.queries[query].on_response(&holder, wanted, |_| true);
+        debug_assert!(result.is_ok(), "the verdicts match the OFFER");
+    }
+
+    /// The stragglers that have used up their time.
+    pub(super) fn dropped_stragglers(&self) -> impl Iterator<Item = u64> {
+        let is_dropped = |straggler: &Straggler| {
+            straggler.waited >= self.config.tuning.timeouts.store_floor
+                && self.now.monotonic < straggler.expiry
+        };
+        self.recent_delays
+            .iter()
+            .flat_map(|recent| &recent.holders.stragglers)
+            .filter(move |(_, straggler)| is_dropped(straggler))
+            .map(|(&subnet, _)| subnet)
+    }
+
+    /// Lets an upload continue without a straggler that has used up its time.
+    pub(super) fn drop_straggler(&mut self, handle: Handle) {
+        let now = self.now.monotonic;
+        let straggler = self.straggler_of(handle);
+        let Some(upload) = self.upload_of(handle) else {
+            return;
+        };
+        let waited = upload.count_wait(straggler, now, CHECK_INTERVAL);
+
+        let Some(subnet) = straggler else {
+            return;
+        };
+
+        // Each subnet may also take twice as long as the other subnets.
+        let elapsed = now.since(self.queries[handle].started);
+        if waited > UPLOAD_ALLOWANCE.max(elapsed / 2) {
+            self.slow_holders().on_straggling(subnet, now);
+        }
+        if self.dropped_stragglers().all(|dropped| dropped != subnet)
+            || !self.can_do_without([], |peer| peer.subnet() == straggler)
+        {
+            return;
+        }
+
+        if let Some(upload) = self.upload_of(handle) {
+            upload.dropped = straggler;
+        }
+        self.end_late_requests(self.queries[handle].requests.clone());
+    }
+
+    /// The only subnet that an upload waits for, if the upload has its majority.
+    fn straggler_of(&self, handle: Handle) -> Option<u64> {
+        let query = self
+            .queries
+            .get(handle)
+            .filter(|query| query.upload.is_some())?;
+        let pending = || {
+            query
+                .requests
+                .iter()
+                .map(|&request| &self.requests[request])
+        };
+        let subnet = pending().next()?.contact.subnet()?;
+
+        let is_to_other = |request: &PendingRequest<A>| request.contact.subnet() != Some(subnet);
+        if pending().any(is_to_other) {
+            return None;
+        }
+
+        let is_queued = |request: &PendingRequest<A>| request.state == RequestState::Sending;
+        let shares_uplink = pending().any(is_queued)
+            && self
+                .requests
+                .values()
+                .any(|other| is_queued(other) && is_to_other(other));
+        (!shares_uplink && query.has_majority()).then_some(subnet)
+    }
+}
