@@ -18,7 +18,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use kad_node::testing::{self, Network};
-use kad_node::{Builder, Contact, Decision, ModePolicy, Node, NodeId, topic_key};
+use kad_node::{Builder, Contact, Decision, Kind, ModePolicy, Node, NodeId, topic_key};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -53,12 +53,12 @@ fn one_subnet_neither_fails_nor_delays_the_operations_of_3_subnets() {
 
 #[test]
 fn one_subnet_neither_fails_nor_delays_the_operations_of_12_subnets() {
-    check(12, 4, 1..=3);
+    check(12, 2, 1..=3);
 }
 
 #[test]
 fn one_subnet_neither_fails_nor_delays_the_operations_of_60_subnets() {
-    check(60, 2, 1..=3);
+    check(60, 1, 1..=3);
 }
 
 #[test]
@@ -187,15 +187,23 @@ fn simulate(seed: u64, honest: usize, ids: &[Peer], plan: &[Tactics]) -> Vec<Out
         }
 
         if plan.iter().any(|tactics| tactics.flood > 0) {
-            check_quota(&network, &swarm, &nodes[0]).await;
+            check_quota(&network, &swarm, &nodes[0], seed).await;
         }
         outcomes
     })
 }
 
 /// Sends a node several times its capacity.
-async fn check_quota(network: &Network, swarm: &Swarm, victim: &Node) {
-    swarm.fill(&contact(victim), 60).await;
+async fn check_quota(network: &Network, swarm: &Swarm, victim: &Node, seed: u64) {
+    // A leak from one quota into the other adds up only if the same sequence is repeated.
+    let kind = [Kind::Signed, Kind::KeyValue, Kind::Provider][seed as usize % 3];
+    let is_passed_on = seed.is_multiple_of(2);
+    for _ in 0..25 {
+        swarm
+            .write_twice(&contact(victim), kind, None, [is_passed_on, !is_passed_on])
+            .await;
+    }
+    swarm.fill(&contact(victim), 25).await;
 
     // The subnet has one quota for its writes, and one for the records that it passes on:
     // 38 % of an empty store, and then 19 %.

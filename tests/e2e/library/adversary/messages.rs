@@ -291,21 +291,22 @@ impl Generator {
         one(&mut self.rng, &requests)
     }
 
-    /// STOREs of new records of one kind, and then of their next versions or of their deletions.
-    pub(super) fn junk(&mut self) -> [Request; 2] {
-        let kind = one(&mut self.rng, &KINDS);
-        let batch: u32 = self.rng.random();
-        let second = one(&mut self.rng, &[None, None, Some("2")]);
-
-        [Some("1"), second].map(|value| Request::Store {
-            entries: (0..32)
-                .map(|number| {
-                    self.record(kind, &format!("{batch} {number}"), value)
-                        .into()
-                })
-                .collect(),
-            is_passed_on: self.rng.random(),
-        })
+    /// A STORE of 32 records. With the same `batch`, it has their next versions or their deletions.
+    pub(super) fn junk(
+        &self,
+        kind: Kind,
+        batch: u32,
+        value: Option<&str>,
+        is_passed_on: bool,
+    ) -> Request {
+        let record = |number| {
+            self.record(kind, &format!("{batch} {number}"), value)
+                .into()
+        };
+        Request::Store {
+            entries: (0..32).map(record).collect(),
+            is_passed_on,
+        }
     }
 
     fn replay(&mut self) -> Option<Record> {

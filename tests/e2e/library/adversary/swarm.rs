@@ -12,8 +12,8 @@ use kad_net::memory::{MemoryError, MemoryReply, MemoryTransport};
 use kad_net::wire::watch::Watch;
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Answer, Inbound, Reply as _, Transport, TransportStats};
-use kad_node::Node;
 use kad_node::testing::Network;
+use kad_node::{Kind, Node};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -22,6 +22,7 @@ use tokio::time::sleep;
 
 use super::messages::{Generator, Peer};
 use super::tactics::{Form, Pace, Tactics, one};
+use crate::library::operations::drivers::KINDS;
 use crate::support::{MINUTE, contact};
 
 /// The first bytes of an answer that trickles. [`Trickling`] removes them.
@@ -120,13 +121,37 @@ impl Swarm {
         }
     }
 
-    /// Writes, rewrites and deletes 32 records for each batch.
+    /// Writes batches of records of any kind, and then rewrites or deletes them.
     pub(super) async fn fill(&self, victim: &Peer, batches: usize) {
         for _ in 0..batches {
-            let requests = self.generator.lock().junk();
-            for request in &requests {
-                self.send(victim, request, false).await;
-            }
+            let (kind, second, flags) = {
+                let rng = &mut self.generator.lock().rng;
+                (
+                    one(rng, &KINDS),
+                    one(rng, &[None, None, Some("2")]),
+                    rng.random(),
+                )
+            };
+            self.write_twice(victim, kind, second, flags).await;
+        }
+    }
+
+    /// Writes a new batch, and replaces it by a `second` value or by tombstones. The flags say which
+    /// of the two STOREs is passed on.
+    pub(super) async fn write_twice(
+        &self,
+        victim: &Peer,
+        kind: Kind,
+        second: Option<&str>,
+        flags: [bool; 2],
+    ) {
+        let batch = self.generator.lock().rng.random();
+        for (value, is_passed_on) in [Some("1"), second].into_iter().zip(flags) {
+            let request = self.generator.lock().junk(kind, batch, value, is_passed_on);
+            self.send(victim, &request, false).await;
+
+            // The clock gives the next version its number.
+            sleep(Duration::from_secs(1)).await;
         }
     }
 
