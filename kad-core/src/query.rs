@@ -38,7 +38,7 @@ use self::transfer_times::TransferTimes;
 pub(crate) use self::upload::Upload;
 use crate::driver::config::{QUERY_TIMEOUT, RequestTimeouts};
 use crate::lookup::{Lookup, Referrers};
-use crate::protocol::message::{MAX_CLOSER, Response};
+use crate::protocol::message::{MAX_CLOSER, MAX_RECORD_BYTES, Response};
 use crate::query::outcome::QueryStats;
 use crate::query::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::query::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
@@ -380,6 +380,14 @@ impl<A: Address> Query<A> {
 
     pub(crate) const fn is_large_write(&self) -> bool {
         matches!(&self.task, Task::Store(task) if task.is_offered())
+    }
+
+    /// The most bytes that a holder fetches for one of its OFFERs.
+    pub(crate) fn bytes_per_offer(&self) -> usize {
+        match &self.task {
+            Task::Store(task) => task.bytes(),
+            _ => MAX_RECORD_BYTES,
+        }
     }
 
     /// Whether it extends the TTL of values whose bytes this node does not have.

@@ -61,6 +61,13 @@ pub enum Wait {
 }
 
 impl Wait {
+    pub(crate) const fn replicas(self) -> Option<usize> {
+        match self {
+            Self::Replicas(replicas) => Some(replicas),
+            Self::Quorum | Self::All => None,
+        }
+    }
+
     /// Whether a write has its acknowledgements. The acknowledgements of a blind write take the
     /// place of a read, so they have to be a read quorum too.
     pub(crate) fn is_met(self, tally: &Tally, is_blind: bool) -> bool {

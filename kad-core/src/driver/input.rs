@@ -257,6 +257,9 @@ pub enum Command<A> {
         replicas: ReplicaClass,
         /// The new expiry.
         expiry: UnixTime,
+        /// The replicas that each value needs; `None` for a majority. The query waits for a slow
+        /// subnet until it has these replicas.
+        quorum: Option<usize>,
     },
     /// Joins the network: looks up the node's own id, then one contact for each empty bucket. Ends
     /// in [`Event::Bootstrapped`](crate::Event::Bootstrapped). The buckets are then filled in

@@ -108,6 +108,7 @@ const fn bulk_options(write: &Write) -> BulkWrite {
     BulkWrite {
         republish: write.republish,
         wait: write.wait,
+        quorum: write.quorum,
         is_blind: write.is_blind,
     }
 }

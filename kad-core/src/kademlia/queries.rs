@@ -138,6 +138,7 @@ impl<A: Address> Kademlia<A> {
                         expected,
                         republish,
                         wait,
+                        quorum: wait.replicas(),
                         is_blind: false,
                         verifies_conflicts: false,
                     },
@@ -151,6 +152,7 @@ impl<A: Address> Kademlia<A> {
                 keys,
                 replicas,
                 expiry,
+                quorum,
             } => {
                 let extension = |key| Payload::Extension {
                     key,
@@ -160,7 +162,10 @@ impl<A: Address> Kademlia<A> {
                 return self.start_bulk_write(
                     id,
                     keys.into_iter().map(extension),
-                    BulkWrite::to_all(false),
+                    BulkWrite {
+                        quorum,
+                        ..BulkWrite::to_all(false)
+                    },
                 );
             }
             Command::Bootstrap { mut contacts } => {
@@ -291,7 +296,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Lets a query that lacks its quorum ask all nodes that count for the quorum.
-    fn add_known_nodes(&mut self, handle: Handle) {
+    pub(super) fn add_known_nodes(&mut self, handle: Handle) {
         let late = self.late_storing_nodes();
         let contacts = self.table.contacts().map(|entry| Seed {
             contact: entry.contact.clone(),

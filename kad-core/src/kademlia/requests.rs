@@ -35,9 +35,11 @@ impl<A: Address> Kademlia<A> {
         let known = self.table.get(contact.id);
         let config = &self.config.tuning.timeouts;
         let mut deadlines = self.timeouts.deadlines(config, kind, known.as_ref(), now);
-        if let Some(rtt) = known.as_ref().and_then(|entry| entry.rtt) {
-            self.allow_for_distance(&contact, rtt, &mut deadlines);
-        }
+        self.allow_for_distance(
+            &contact,
+            known.as_ref().and_then(|entry| entry.rtt),
+            &mut deadlines,
+        );
 
         // A short timeout saves time only if lookups use the contact or wait for it, and costs a
         // busy peer its entry.

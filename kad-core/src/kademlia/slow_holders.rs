@@ -30,6 +30,9 @@ use crate::{Address, Contact, Duration, Instant, Kind, NetworkKind, Verdict};
 /// flight that each takes up to 1 s at its slowest holder.
 const UPLOAD_ALLOWANCE: Duration = Duration::from_millis(1200);
 
+/// The bytes per second that a holder is expected to fetch at least: 200 kbit/s.
+const MIN_FETCH_RATE: u64 = 25_000;
+
 /// How long a slow source or a straggler is remembered.
 const MEMORY_DURATION: Duration = Duration::from_secs(60);
 
@@ -156,13 +159,16 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A request is late, or ends. Records its time, if it depends on a source.
+    /// A request is late, or ends. Records its time, if it went to a source.
     pub(super) fn measure_source(&mut self, handle: Handle) {
         let Some(request) = self.requests.get(handle) else {
             return;
         };
         let may_be_made_up = !request.referrers.is_empty() && !request.is_connected();
-        let Some(subnet) = request.source.filter(|_| !may_be_made_up) else {
+        let Some(subnet) = request
+            .source
+            .filter(|_| !may_be_made_up && !request.is_fetch())
+        else {
             return;
         };
 
@@ -192,20 +198,54 @@ impl<A: Address> Kademlia<A> {
         let timeout = UPLOAD_ALLOWANCE.max(FETCHES_PER_SOURCE as u32 * (send_time + rtt));
 
         let now = self.now.monotonic;
-        for pending in self.queries[handle].requests.clone() {
-            let request = &self.requests[pending];
-            let waited = now.since(request.sent);
-            let has_stalled = request.state != RequestState::Sending && waited >= timeout;
-            let Some(subnet) = request.source.filter(|_| has_stalled) else {
-                continue;
-            };
+        let mut stalled = self.queries[handle].requests.clone();
+        stalled.retain(|&request| {
+            let request = &self.requests[request];
+            request.state != RequestState::Sending && now.since(request.sent) >= timeout
+        });
+        let blamed = stalled
+            .iter()
+            .filter_map(|&request| Some((request, self.blamed_source(request, &stalled)?)));
 
-            self.queries[handle].avoid_source(subnet);
+        for (pending, subnet) in Vec::from_iter(blamed) {
+            let waited = now.since(self.requests[pending].sent);
+            self.slow_holders().on_slow_source(subnet, waited, now);
+
+            let request = &self.requests[pending];
             if let RequestKind::Offer { entries, .. } = request.kind {
+                if waited < self.fetch_time(&request.contact) {
+                    continue;
+                }
                 self.cancel_fetch(handle, pending, entries);
             }
-            self.slow_holders().on_slow_source(subnet, waited, now);
+            self.queries[handle].avoid_source(subnet);
         }
+    }
+
+    /// The source of a stalled request. A fetch counts only if a second subnet waits for the same
+    /// source, as its holder may be the cause.
+    fn blamed_source(&self, request: Handle, stalled: &[Handle]) -> Option<u64> {
+        let request = &self.requests[request];
+        let is_confirmation = |&other: &Handle| {
+            let other = &self.requests[other];
+            other.source == request.source && other.contact.subnet() != request.contact.subnet()
+        };
+        request
+            .source
+            .filter(|_| !request.is_fetch() || stalled.iter().any(is_confirmation))
+    }
+
+    /// The time in which a holder on a slow link fetches all values that it was offered. Sending a
+    /// value sooner would only add to the load of that link.
+    fn fetch_time(&self, holder: &Contact<A>) -> Duration {
+        let offers = self
+            .requests
+            .values()
+            .filter(|request| request.is_fetch() && request.contact == *holder);
+        let bytes: usize = offers
+            .filter_map(|offer| Some(self.queries.get(offer.query?)?.bytes_per_offer()))
+            .sum();
+        Duration::from_millis(1000 * bytes as u64 / MIN_FETCH_RATE)
     }
 
     /// Ends an OFFER as if its recipient had been unable to fetch the values.
@@ -264,12 +304,13 @@ impl<A: Address> Kademlia<A> {
         self.end_late_requests(self.queries[handle].requests.clone());
     }
 
-    /// The only subnet that an upload waits for, if the upload has its majority.
+    /// The only subnet that an upload waits for, if the upload has its majority. An upload that
+    /// continues in the background delays nothing, and keeps waiting.
     fn straggler_of(&self, handle: Handle) -> Option<u64> {
         let query = self
             .queries
             .get(handle)
-            .filter(|query| query.upload.is_some())?;
+            .filter(|query| query.upload.is_some() && !query.is_reported)?;
         let pending = || {
             query
                 .requests

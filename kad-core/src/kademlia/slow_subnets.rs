@@ -4,6 +4,7 @@
 //! Like votes by subnet, these rules need three further subnets. With fewer, the slow subnet may be
 //! the whole network.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Kademlia;
@@ -82,11 +83,16 @@ impl<A: Address> Kademlia<A> {
 
         if !slow.is_empty() {
             let others = Vec::from_iter(lookup.independent_of(&slow));
+            let subnets = holders::count(others.iter(), NetworkKind::Open);
             if lookup.needs_all_subnets
                 || !self.can_do_without(others, |peer| slow.contains(&peer.address))
             {
                 slow = SlowSubnets::NONE;
             } else {
+                // The other subnets may have entered the routing table after the lookup began.
+                if subnets < MIN_VOTING_SUBNETS {
+                    self.add_known_nodes(handle);
+                }
                 self.cancel_made_up_contacts(handle, &slow);
             }
         }
@@ -228,21 +234,50 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Gives a distant contact two of its round trips, up to 2 s by default. The shared timeouts know
-    /// only its [limited samples](Self::limit_sample), and would take it for dead.
+    /// Gives a distant peer time to answer. The shared timeouts would take it for dead: they know only
+    /// its [limited samples](Self::limit_sample), and the ids of one fast subnet may provide nearly all
+    /// other samples.
+    ///
+    /// A contact gets two of its round trips. An unknown peer gets three round trips of the median
+    /// subnet. Only that median raises the limit of 2 s.
     pub(super) fn allow_for_distance(
         &self,
-        contact: &Contact<A>,
-        rtt: Duration,
+        peer: &Contact<A>,
+        rtt: Option<Duration>,
         deadlines: &mut Deadlines,
     ) {
-        if self.exceeded_sample_limit(contact, rtt).is_some() {
-            let needed = rtt
-                .saturating_mul(2)
-                .min(self.config.tuning.timeouts.initial);
-            deadlines.abandon = deadlines.abandon.max(needed);
-            deadlines.fail = deadlines.fail.max(needed);
+        let is_distant = |rtt| self.exceeded_sample_limit(peer, rtt).is_some();
+        if !is_distant(rtt.unwrap_or(Duration::MAX)) {
+            return;
         }
+
+        let timeouts = &self.config.tuning.timeouts;
+        let median = self
+            .median_rtt_of_subnets()
+            .filter(|&median| is_distant(median));
+        let usual = median
+            .unwrap_or_default()
+            .saturating_mul(3)
+            .min(timeouts.cap);
+        let needed = rtt.map_or(usual, |rtt| {
+            rtt.saturating_mul(2).min(timeouts.initial.max(usual))
+        });
+        deadlines.abandon = deadlines.abandon.max(needed);
+        deadlines.fail = deadlines.fail.max(needed);
+    }
+
+    /// `None` if the routing table is so large that one subnet provides few of the samples.
+    fn median_rtt_of_subnets(&self) -> Option<Duration> {
+        if self.table.len() > holders::reach(self.config.k) {
+            return None;
+        }
+
+        let contacts = self.table.contacts();
+        let subnets =
+            BTreeMap::from_iter(contacts.filter_map(|entry| entry.contact.subnet().zip(entry.rtt)));
+        let mut rtts = Vec::from_iter(subnets.into_values());
+        rtts.sort_unstable();
+        rtts.get(rtts.len() / 2).copied()
     }
 
     /// The limit for the samples of a peer, if it has a limit and this time exceeds it.

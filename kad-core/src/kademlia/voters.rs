@@ -236,6 +236,10 @@ impl<A: Address> Kademlia<A> {
             voters.insert(entry.contact, vote);
         }
 
+        for (address, _) in self.liveness.down(self.now.monotonic) {
+            voters.on_silence(address);
+        }
+
         voters.absence = self.absence();
         voters
     }
@@ -309,6 +313,9 @@ impl<A: Address> Kademlia<A> {
         };
         if let Some(voters) = self.voters_of(handle) {
             voters.on_failure(peer.id, reason);
+            if end.is_timeout() {
+                voters.on_silence(&peer.address);
+            }
         }
     }
 

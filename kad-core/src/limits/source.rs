@@ -38,10 +38,11 @@ impl Source {
     /// addresses have no subnets, as on loopback and in private networks, each peer has its own.
     #[must_use]
     pub fn of<A: Address>(peer: &Contact<A>) -> Self {
-        match peer.address.subnets() {
-            Some(subnets) => Self(subnets.narrow & !PASSED_ON),
-            None => Self::of_id(peer.id),
-        }
+        Self::of_subnet(&peer.address).unwrap_or_else(|| Self::of_id(peer.id))
+    }
+
+    pub(crate) fn of_subnet<A: Address>(address: &A) -> Option<Self> {
+        Some(Self(address.subnets()?.narrow & !PASSED_ON))
     }
 
     /// A peer whose address has no subnets, as a sender.

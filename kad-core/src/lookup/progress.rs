@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use super::shortlist::{Candidate, State};
 use super::{Lookup, MIN_LATE_PEERS};
+use crate::replication::holders;
 use crate::replication::summary::Prefix;
 use crate::{Address, Contact, Distance, NetworkKind, NodeId};
 
@@ -48,6 +49,25 @@ impl<A: Address> Lookup<A> {
     /// after all other subnets, so they cannot hide a node.
     pub(crate) fn candidate_subnets(&self) -> impl Iterator<Item = Distance> {
         self.one_for_each_subnet(self.shortlist.live())
+    }
+
+    /// Whether another candidate is in the subnet of this candidate, in an open network.
+    pub(crate) fn shares_subnet(&self, peer: &Contact<A>) -> bool {
+        let subnet = peer
+            .subnet()
+            .filter(|_| self.config.order == NetworkKind::Open);
+        let mut others = self
+            .shortlist
+            .iter()
+            .filter_map(|candidate| self.shortlist.contact(candidate));
+        subnet.is_some() && others.any(|other| other.id != peer.id && other.subnet() == subnet)
+    }
+
+    /// Whether the results are too few subnets for votes by subnet, so that the ids of one subnet could
+    /// be a quorum.
+    pub(crate) fn may_be_dominated(&self) -> bool {
+        let subnets = self.result_subnets().count();
+        subnets < holders::MIN_VOTING_SUBNETS && subnets < self.answered().count()
     }
 
     /// The distance of the first result of each subnet.
@@ -170,7 +190,13 @@ impl<A: Address> Lookup<A> {
             .shortlist
             .live()
             .filter(|candidate| candidate.state != State::Late && candidate.distance != distance);
-        punctual.take(count).count() == count
+        let Some(peer) = self.contact(peer) else {
+            return punctual.count() >= count;
+        };
+
+        let others =
+            Vec::from_iter(punctual.filter_map(|candidate| self.shortlist.contact(candidate)));
+        holders::can_replace(&peer, others.iter(), count, self.config.order)
     }
 
     /// Whether the peer has answered.

@@ -53,6 +53,8 @@ pub(crate) struct Write {
     pub(crate) expected: Option<u64>,
     pub(crate) republish: bool,
     pub(crate) wait: Wait,
+    /// The explicit quorum, which [`Wait::All`] does not show.
+    pub(crate) quorum: Option<usize>,
     /// Whether the record is a key-value pair whose predecessor was not read.
     pub(crate) is_blind: bool,
     /// Whether the writer checks reports of newer versions by a read. A single report then ends
@@ -477,6 +479,7 @@ impl<A: Address> Put<A> {
             expected: options.expected,
             republish: self.republishes(),
             wait,
+            quorum: options.quorum,
             is_blind: self.is_blind,
             verifies_conflicts: self.record.kind().has_one_version() && !self.has_false_report,
         };

@@ -45,6 +45,11 @@ impl Bootstrap {
     }
 }
 
+/// Whether only late peers are left, and their absence gives no subnet a quorum of its own.
+fn can_skip_late_peers<A: Address>(lookup: &Lookup<A>) -> bool {
+    lookup.waits_only_for_late_peers() && !lookup.may_be_dominated()
+}
+
 impl<A: Address> QueryTask<A> for Bootstrap {
     fn next(&mut self, lookup: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
         let Some(lookup) = lookup else {
@@ -55,7 +60,7 @@ impl<A: Address> QueryTask<A> for Bootstrap {
         }
 
         let mut step = lookup.next();
-        let has_met_subnets = step == Step::Done || lookup.waits_only_for_late_peers();
+        let has_met_subnets = step == Step::Done || can_skip_late_peers(lookup);
         if has_met_subnets && lookup.rank_by_distance() {
             step = lookup.next();
         }
@@ -63,7 +68,7 @@ impl<A: Address> QueryTask<A> for Bootstrap {
         match step {
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
             // A peer that has just died must not delay a node that the others know by now.
-            Step::Wait if !self.is_announced && lookup.waits_only_for_late_peers() => {
+            Step::Wait if !self.is_announced && can_skip_late_peers(lookup) => {
                 QueryAction::AnnounceJoined
             }
             Step::Wait => QueryAction::Wait,

@@ -260,6 +260,11 @@ impl<A> PendingRequest<A> {
         self.state != RequestState::Sending && self.last_progress > self.created
     }
 
+    /// Whether it is an OFFER that lets its recipient fetch values.
+    pub(crate) const fn is_fetch(&self) -> bool {
+        matches!(self.kind, RequestKind::Offer { fetches: true, .. })
+    }
+
     /// Whether it is a PING that checks whether a peer is alive.
     pub(crate) const fn is_probe(&self) -> bool {
         self.query.is_none()

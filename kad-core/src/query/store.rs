@@ -45,6 +45,8 @@ pub(crate) struct StoreTask<A> {
     recipients: Vec<Contact<A>>,
     /// When the application gets its result.
     wait: Wait,
+    /// [`Write::quorum`].
+    quorum: Option<usize>,
     /// [`Write::is_blind`].
     is_blind: bool,
     /// [`Write::verifies_conflicts`].
@@ -92,6 +94,7 @@ impl<A: Address> StoreTask<A> {
             wanted,
             recipients: Vec::new(),
             wait: Wait::All,
+            quorum: None,
             is_blind: false,
             verifies_conflicts: false,
             is_contested: false,
@@ -108,6 +111,7 @@ impl<A: Address> StoreTask<A> {
         };
         Self {
             wait: write.wait,
+            quorum: write.quorum,
             is_blind: write.is_blind,
             verifies_conflicts: write.verifies_conflicts,
             voters,
@@ -118,6 +122,10 @@ impl<A: Address> StoreTask<A> {
     /// Whether the record is a large value, which holders fetch from each other.
     pub(crate) const fn is_offered(&self) -> bool {
         self.replicas.is_offered
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.record.as_bytes().len()
     }
 
     pub(super) fn avoid_source(&mut self, subnet: u64) {
@@ -206,14 +214,15 @@ impl<A: Address> StoreTask<A> {
         self.expected.is_some()
     }
 
-    /// Whether the write has a majority, once the local replica is written.
+    /// Whether the write has a majority and its explicit quorum, once the local replica is written.
     pub(super) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
         let tally = self
             .replicas
             .tally(&self.voters, Some(lookup), true, |_| true);
         let is_counted = self.local == LocalOp::Done && self.replicas.is_local_holder;
-        let local = usize::from(!is_counted && self.is_holder(lookup));
-        tally.votes(Vote::Yes) + local >= majority(tally.replication_factor())
+        let is_refused = self.local == LocalOp::Done && !self.is_stored_locally();
+        let local = usize::from(!is_counted && !is_refused && self.is_holder(lookup));
+        tally.has_majority(self.quorum, local)
     }
 
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
@@ -247,7 +256,7 @@ impl<A: Address> StoreTask<A> {
             .find(|peer| !self.replicas.contains(peer.id) && is_holder(peer));
         match skipped {
             Some(holder) => Some(self.add_replica(holder)),
-            None if uploads => self.follow_up_offers(lookup.results().filter(is_holder)),
+            None if uploads => self.follow_up_offers(lookup, lookup.results().filter(is_holder)),
             None => None,
         }
     }
@@ -315,7 +324,7 @@ impl<A: Address> StoreTask<A> {
         {
             return self.add_replica(contact);
         }
-        if let Some(action) = self.follow_up_offers(lookup.results()) {
+        if let Some(action) = self.follow_up_offers(lookup, lookup.results()) {
             return action;
         }
         self.knows_closest = true;
@@ -329,7 +338,8 @@ impl<A: Address> StoreTask<A> {
         }
         // The nodes that replaced a late one may have refused the record.
         let is_overdue = lookup.is_response_overdue() || self.replicas.is_response_overdue();
-        let needs_late_peer = is_overdue && self.replicas.holders().count() < self.wanted;
+        let needs_late_peer = is_overdue
+            && (self.replicas.holders().count() < self.wanted || !self.has_majority(lookup));
         // The application does not wait for the next due time: without it, the record is merely
         // republished early.
         let awaits_schedule =
@@ -430,9 +440,10 @@ impl<A: Address> StoreTask<A> {
     }
 
     /// Sends a value to the first of these nodes that was offered it and wants it. Slow sources come
-    /// last.
+    /// last. So does a subnet with several ids, or it would be the source of nearly each value.
     fn follow_up_offers(
         &mut self,
+        lookup: &Lookup<A>,
         nodes: impl Iterator<Item = Contact<A>>,
     ) -> Option<QueryAction<A>> {
         let (node, next) = nodes
@@ -441,7 +452,12 @@ impl<A: Address> StoreTask<A> {
                 let next = self.replicas.next_for(node.id);
                 (next != Next::Wait).then_some((node, next))
             })
-            .min_by_key(|(node, _)| self.replicas.is_slow_source(node))?;
+            .min_by_key(|(node, next)| {
+                (
+                    self.replicas.is_slow_source(node),
+                    *next == Next::Store && lookup.shares_subnet(node),
+                )
+            })?;
         Some(self.request(node, next))
     }
 
@@ -493,7 +509,8 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
             Response::Stored { verdicts, closer } => {
                 let verdict = *verdicts.first().ok_or(InvalidResponse)?;
                 self.replicas.set_verified(from);
-                let is_final = self.replicas.on_verdict(from.id, verdict);
+                let is_final = self.replicas.on_verdict(from.id, verdict)
+                    || self.quorum.is_none() && self.replicas.decline_resend(from);
                 let is_excluded = is_final && verdict.needs_other_holder();
                 Ok(LookupUpdate {
                     closer,

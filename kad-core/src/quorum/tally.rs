@@ -60,6 +60,9 @@ pub(crate) struct Voters {
     network: NetworkKind,
     k: usize,
     peers: BTreeMap<NodeId, (Source, Vote)>,
+    /// The subnets of silent peers that may not exist, at most [`MIN_VOTING_SUBNETS`]. They have no
+    /// votes, but the network may be large enough for votes by subnet.
+    silent_subnets: BTreeSet<Source>,
     /// The number of storing nodes of a cluster, including this node and absent nodes. A client of
     /// a private network has this number from its peers.
     pub(crate) cluster_size: usize,
@@ -75,6 +78,7 @@ impl Voters {
             network,
             k,
             peers: BTreeMap::new(),
+            silent_subnets: BTreeSet::new(),
             cluster_size: 0,
             absence: None,
             is_recounted: false,
@@ -93,6 +97,13 @@ impl Voters {
     pub(crate) fn on_failure(&mut self, id: NodeId, reason: Reason) {
         if let Some((_, vote)) = self.peers.get_mut(&id) {
             *vote = Vote::No(reason);
+        }
+    }
+
+    /// A peer at this address has not answered in time, in this query or shortly before.
+    pub(crate) fn on_silence<A: Address>(&mut self, address: &A) {
+        if self.network == NetworkKind::Open && self.silent_subnets.len() < MIN_VOTING_SUBNETS {
+            self.silent_subnets.extend(Source::of_subnet(address));
         }
     }
 
@@ -173,8 +184,15 @@ impl Poll<'_> {
             nodes.clone()
         };
         let has_shared_subnets = subnets.len() < nodes.len();
+
+        // The ids of one subnet must not get a vote each by being faster than the other subnets.
+        let silent = if has_shared_subnets {
+            self.further_silent_subnets()
+        } else {
+            0
+        };
         let counts_subnets =
-            is_open && subnets.len() + self.local.iter().len() >= MIN_VOTING_SUBNETS;
+            is_open && subnets.len() + silent + self.local.iter().len() >= MIN_VOTING_SUBNETS;
         let mut votes = if counts_subnets {
             subnets
         } else {
@@ -211,8 +229,9 @@ impl Poll<'_> {
         let mut storing = votes.iter().filter(|vote| !vote.abstains()).count();
         if !is_exhaustive {
             storing = usize::MAX;
-        } else if has_storing_peer && self.local.is_some() {
-            // The local store is not a quorum, even if no peer knows this kind of record.
+        } else if has_storing_peer && (self.local.is_some() || counts_subnets && silent > 0) {
+            // The local store is not a quorum, even if no peer knows this kind of record. Neither
+            // is the only subnet that answers.
             storing = storing.max(2);
         }
 
@@ -244,6 +263,16 @@ impl Poll<'_> {
             *vote == Vote::No(Reason::Unreachable) || self.voters.is_recounted && vote.is_failure()
         });
         silent.take(surplus).for_each(drop);
+    }
+
+    /// The number of silent subnets that have no voter.
+    fn further_silent_subnets(&self) -> usize {
+        let has_voter = |silent| self.peers.values().any(|(subnet, _)| subnet == silent);
+        self.voters
+            .silent_subnets
+            .iter()
+            .filter(|&silent| !has_voter(silent))
+            .count()
     }
 
     fn one_for_each_subnet(&self, has_ended: bool) -> Vec<Vote> {
@@ -330,6 +359,12 @@ impl Tally {
             self.write_quorum()
         };
         self.replica_count().check_against(quorum, default).is_ok()
+    }
+
+    /// Whether a write has a majority and its explicit quorum, with `further` acknowledgements.
+    pub(crate) fn has_majority(&self, quorum: Option<usize>, further: usize) -> bool {
+        self.votes(Vote::Yes) + further >= majority(self.replication_factor())
+            && count(&self.nodes, Vote::Yes) + further >= quorum.unwrap_or(0)
     }
 
     /// Whether W voters have the version of a write or a newer version.

@@ -99,6 +99,19 @@ pub(crate) fn count<'a, A: Address + 'a>(
     count_by(nodes, kind, NARROW)
 }
 
+/// Whether `others` can hold this number of replicas without a peer. In an open network, the ids of
+/// one subnet replace no node of another subnet.
+pub(crate) fn can_replace<'a, A: Address + 'a>(
+    peer: &Contact<A>,
+    mut others: impl Iterator<Item = &'a Contact<A>> + Clone,
+    replicas: usize,
+    kind: NetworkKind,
+) -> bool {
+    others.clone().count() >= replicas
+        && (count(others.clone(), kind) >= replicas
+            || others.any(|other| other.subnet() == peer.subnet()))
+}
+
 /// Like [`count`], with one replica for each wide subnet.
 pub(crate) fn count_wide<'a, A: Address + 'a>(
     nodes: impl Iterator<Item = &'a Contact<A>>,

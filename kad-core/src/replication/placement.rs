@@ -56,6 +56,8 @@ pub(super) struct RegionPlacement<A> {
     pub(super) known: Prefix,
     /// [`Write::is_blind`](crate::operation::Write::is_blind).
     pub(super) is_blind: bool,
+    /// [`Write::quorum`](crate::operation::Write::quorum).
+    pub(super) quorum: Option<usize>,
     nodes: Vec<Recipient<A>>,
     pub(super) records: Vec<PlacedRecord<A>>,
 }
@@ -189,6 +191,7 @@ impl<A: Address> RegionPlacement<A> {
             policy,
             known: Prefix::ALL,
             is_blind: false,
+            quorum: None,
             nodes: Vec::new(),
             records: Vec::new(),
         }
@@ -253,10 +256,30 @@ impl<A: Address> RegionPlacement<A> {
         self.nodes.iter().all(|node| node.has_failed)
     }
 
-    /// Whether the records can get all replicas without one of the nodes.
-    pub(super) fn has_spare_node(&self) -> bool {
-        let nodes = self.nodes.iter().filter(|node| !node.has_failed);
-        nodes.count() > self.replicas()
+    /// Whether the records can get all replicas without this node.
+    pub(super) fn can_replace(&self, id: NodeId) -> bool {
+        let others = self.live_nodes().filter(|node| node.id != id);
+        match self.position(id) {
+            Some(node) => holders::can_replace(
+                &self.nodes[node].contact,
+                others,
+                self.replicas(),
+                self.policy.kind,
+            ),
+            None => others.count() > self.replicas(),
+        }
+    }
+
+    /// Whether the records can get all replicas without any one subnet.
+    pub(super) fn has_spare_subnet(&self) -> bool {
+        holders::count(self.live_nodes(), self.policy.kind) > self.replicas()
+    }
+
+    fn live_nodes(&self) -> impl Iterator<Item = &Contact<A>> + Clone {
+        self.nodes
+            .iter()
+            .filter(|node| !node.has_failed)
+            .map(|node| &node.contact)
     }
 
     /// The most replicas that any of the records should have; k without records.
@@ -450,8 +473,12 @@ impl<A: Address> RegionPlacement<A> {
         self.nodes[node].has_answered = true;
         self.nodes[node].is_late = false;
         for (index, verdict) in sent.into_iter().flatten().zip(verdicts) {
-            let placed = self.records.get_mut(index);
-            if placed.is_some_and(|placed| !placed.replicas.on_verdict(id, *verdict)) {
+            let is_final = self.records.get_mut(index).is_none_or(|placed| {
+                placed.replicas.on_verdict(id, *verdict)
+                    || self.quorum.is_none()
+                        && placed.replicas.decline_resend(&self.nodes[node].contact)
+            });
+            if !is_final {
                 self.nodes[node].waiting.push(index);
                 continue;
             }

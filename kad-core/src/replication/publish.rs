@@ -32,11 +32,12 @@ use crate::query::outcome::{self, Placement};
 use crate::query::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
 };
-use crate::quorum::{Vote, Voters, Wait, majority};
+use crate::quorum::{Voters, Wait};
 use crate::record::Slot;
 use crate::replication::summary::Prefix;
 use crate::{
-    Address, Contact, Duration, Event, Key, Kind, NodeId, Record, StoreOp, StoreReply, UnixTime,
+    Address, Contact, Duration, Event, Key, Kind, NetworkKind, NodeId, Record, StoreOp, StoreReply,
+    UnixTime,
 };
 
 /// Signed records of one region that are reported to the application as expiring; further ones are
@@ -57,6 +58,7 @@ const MAX_PAGES: usize = 16;
 pub(crate) struct BulkWrite {
     pub(crate) republish: bool,
     pub(crate) wait: Wait,
+    pub(crate) quorum: Option<usize>,
     pub(crate) is_blind: bool,
 }
 
@@ -66,6 +68,7 @@ impl BulkWrite {
         Self {
             republish,
             wait: Wait::All,
+            quorum: None,
             is_blind: false,
         }
     }
@@ -174,6 +177,7 @@ impl<A: Address> Publish<A> {
         let mut task = Self::new(Origin::Application { republish }, region, state, policy);
         task.wait = write.wait;
         task.placement.is_blind = write.is_blind;
+        task.placement.quorum = write.quorum;
         records.for_each(|payload| task.placement.add(payload));
         task
     }
@@ -262,20 +266,24 @@ impl<A: Address> Publish<A> {
             })
     }
 
-    /// Whether each record that is being sent has a majority, once its local replica is written.
+    /// Whether each record that is being sent has a majority and its explicit quorum. Records that
+    /// have yet to be sent need a spare subnet.
     pub(crate) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
-        let has_majority = |placed: &PlacedRecord<A>| {
-            let replicas = &placed.replicas;
-            let tally = replicas.tally(&self.voters, Some(lookup), true, |_| true);
-            let local = usize::from(replicas.is_local_holder && replicas.local_verdict.is_none());
-            tally.votes(Vote::Yes) + local >= majority(tally.replication_factor())
-        };
+        let records = || self.placement.records.iter();
+        let has_more = matches!(self.origin, Origin::Due(_))
+            || records().any(|placed| placed.progress == Progress::Unassigned);
+        if self.state != State::Sending || has_more && !self.placement.has_spare_subnet() {
+            return false;
+        }
 
-        let records = self.placement.records.iter();
-        self.state == State::Sending
-            && records
-                .filter(|placed| !placed.replicas.is_settled())
-                .all(has_majority)
+        records()
+            .filter(|placed| !placed.replicas.is_settled())
+            .all(|placed| {
+                let tally = placed
+                    .replicas
+                    .tally(&self.voters, Some(lookup), true, |_| true);
+                tally.has_majority(self.placement.quorum, 0)
+            })
     }
 
     pub(crate) fn is_extension(&self) -> bool {
@@ -373,7 +381,7 @@ impl<A: Address> Publish<A> {
         }
         let records = self.placement.records.iter().enumerate();
         // A local replica that is not a lease has no due time, and may be needed for the quorum.
-        let is_urgent = self.wait != Wait::All
+        let is_urgent = (self.wait != Wait::All || self.placement.policy.kind == NetworkKind::Open)
             && matches!(self.origin, Origin::Application { republish: false });
         let settled = records
             .filter(|(_, placed)| (is_urgent || placed.is_settled()) && self.must_write(placed));
@@ -677,7 +685,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             State::LookingUp => {
                 lookup.is_none_or(|lookup| lookup.can_replace(peer, self.placement.replicas()))
             }
-            _ => self.placement.has_spare_node(),
+            _ => self.placement.can_replace(peer),
         }
     }
 

@@ -14,6 +14,7 @@
 use alloc::vec::Vec;
 
 use super::PlacementPolicy;
+use super::holders::{self, MIN_VOTING_SUBNETS};
 use crate::driver::input::{Leased, UnreadValue};
 use crate::lookup::Lookup;
 use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered, StoreEntry};
@@ -21,7 +22,9 @@ use crate::query::outcome;
 use crate::query::task::NextRepublish;
 use crate::quorum::{Reason, Tally, Vote, Voters, write_quorum};
 use crate::record::{MAX_RECORD, ReplicaClass, Slot};
-use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict};
+use crate::{
+    Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, UnixTime, Verdict,
+};
 
 /// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
 pub(crate) const FETCHES_PER_SOURCE: usize = 4;
@@ -130,6 +133,7 @@ impl Payload {
 pub(crate) struct Replicas<A> {
     key: Key,
     kind: Kind,
+    network: NetworkKind,
     /// Whether this node stores records for others.
     is_storing: bool,
     /// Whether the record is offered before it is sent.
@@ -208,6 +212,7 @@ impl<A: Address> Replicas<A> {
         Self {
             key: payload.key(),
             kind,
+            network: policy.kind,
             is_storing: policy.holder_id.is_some(),
             is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
             has_bytes,
@@ -481,6 +486,14 @@ impl<A: Address> Replicas<A> {
         self.replicas.iter().filter(is_counted)
     }
 
+    /// The fetches in flight for which a node of this subnet waits. In an open network, the ids of
+    /// another subnet count once.
+    fn competing_fetches(&self, subnet: Option<u64>) -> usize {
+        let nodes = || self.in_flight(Sent::Holders).map(|replica| &replica.node);
+        let own = nodes().filter(|node| node.subnet() == subnet).count();
+        own + holders::count(nodes().filter(|node| node.subnet() != subnet), self.network)
+    }
+
     /// What a node that waits for the record is sent next. If nothing is in flight, it is not
     /// [`Next::Wait`].
     pub(crate) fn next_for(&self, node: NodeId) -> Next {
@@ -505,7 +518,8 @@ impl<A: Address> Replicas<A> {
         let sources = self.replicas.iter().filter(is_source);
         let mut sources: Vec<NodeId> = sources.map(|replica| replica.node.id).collect();
         if !sources.is_empty() {
-            let fetching = self.in_flight(Sent::Holders).count();
+            let fetching =
+                self.competing_fetches(recipient.and_then(|replica| replica.node.subnet()));
             if fetching >= FETCHES_PER_SOURCE * sources.len() {
                 // A source with a slow uplink gets help from another one.
                 let late = self
@@ -569,6 +583,34 @@ impl<A: Address> Replicas<A> {
         }
         replica.verdict = Some(verdict);
         true
+    }
+
+    /// Gives up a node that could not fetch the value, if another node of its subnet gets the bytes.
+    /// Returns whether it did. Each id of a subnet could otherwise take the uplink for one more
+    /// transfer. This applies only where subnets vote, so that the node has no vote of its own.
+    pub(crate) fn decline_resend(&mut self, node: &Contact<A>) -> bool {
+        let could_not_fetch = |id| {
+            self.is_waiting(id)
+                && self
+                    .get(id)
+                    .is_some_and(|replica| replica.sent == Sent::Holders)
+        };
+        let subnet = node.subnet();
+        if self.network != NetworkKind::Open || subnet.is_none() || !could_not_fetch(node.id) {
+            return false;
+        }
+
+        let has_bytes = self.replicas.iter().any(|other| {
+            other.node.id != node.id
+                && other.node.subnet() == subnet
+                && (other.sent == Sent::Record || could_not_fetch(other.node.id))
+        });
+        let subnets = holders::count(self.live().map(|replica| &replica.node), self.network);
+        let is_declined = has_bytes && subnets + usize::from(self.is_storing) >= MIN_VOTING_SUBNETS;
+        if is_declined && let Some(replica) = self.get_mut(node.id) {
+            replica.verdict = Some(Verdict::Wanted);
+        }
+        is_declined
     }
 
     pub(crate) fn on_late(&mut self, node: NodeId) {

@@ -208,63 +208,64 @@ impl Choices<'_> {
 
     fn command(&mut self) -> Command<u32> {
         any_variant!(self, {
-            Command::FindNode { .. } => Command::FindNode { target: self.key() },
-            Command::FindHolders { .. } => Command::FindHolders { key: self.key() },
-            Command::Trace { .. } => Command::Trace { target: self.key() },
-            Command::Locate { .. } => Command::Locate { id: self.id() },
-            Command::Get { .. } => Command::Get {
-                key: self.key(),
-                kind: self.kind(),
-                read: [
-                    Read::First,
-                    Read::Quorum,
-                    Read::Providers(3),
-                    Read::CountReplicas,
-                    Read::All,
-                ][self.below(5)],
-                quorum: self.quorum(),
-            },
-            Command::Put { .. } => Command::Put {
-                draft: self.draft(),
-                options: self.put_options(),
-                writer: self.writer(),
-            },
-            Command::PutMany { .. } => Command::PutMany {
-                drafts: (0..[0, 1, 3, 20][self.below(4)]).map(|_| self.draft()).collect(),
-                options: self.put_options(),
-                writer: self.writer(),
-            },
-            Command::Store { .. } => Command::Store {
-                record: self.record(),
-                expected: [None, Some(0)][self.below(2)],
-                republish: self.below(2) == 0,
-                wait: [Wait::Replicas(1), Wait::Quorum, Wait::All][self.below(3)],
-            },
-            Command::StoreMany { .. } => Command::StoreMany {
-                records: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.record()).collect(),
-                republish: self.below(2) == 0,
-            },
-            Command::Bootstrap { .. } => Command::Bootstrap { contacts: self.contacts() },
-            Command::Ping { .. } => Command::Ping { contact: self.contact() },
-            Command::QueryPeer { .. } => Command::QueryPeer {
-                contact: self.contact(),
-                target: self.key(),
-            },
-            Command::ExtendTtl { .. } => Command::ExtendTtl {
-                keys: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.key()).collect(),
-                replicas: self.class(),
-                expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][self.below(3)]),
-            },
-            Command::Query { .. } => Command::Query {
-                key: self.key(),
-                protocol: "any".into(),
-                payload: "question".into(),
-            },
-            Command::QuerySpace { .. } => Command::QuerySpace { contact: self.contact() },
-            Command::Forget { .. } => Command::Forget { contact: self.contact(), id: self.id() },
-            Command::CountReplicas { .. } => Command::CountReplicas { leased_only: self.below(2) == 0 },
-            Command::Synchronize { .. } => Command::Synchronize { contact: self.contact() },
-        })
+                    Command::FindNode { .. } => Command::FindNode { target: self.key() },
+                    Command::FindHolders { .. } => Command::FindHolders { key: self.key() },
+                    Command::Trace { .. } => Command::Trace { target: self.key() },
+                    Command::Locate { .. } => Command::Locate { id: self.id() },
+                    Command::Get { .. } => Command::Get {
+                        key: self.key(),
+                        kind: self.kind(),
+                        read: [
+                            Read::First,
+                            Read::Quorum,
+                            Read::Providers(3),
+                            Read::CountReplicas,
+                            Read::All,
+                        ][self.below(5)],
+                        quorum: self.quorum(),
+                    },
+                    Command::Put { .. } => Command::Put {
+                        draft: self.draft(),
+                        options: self.put_options(),
+                        writer: self.writer(),
+                    },
+                    Command::PutMany { .. } => Command::PutMany {
+                        drafts: (0..[0, 1, 3, 20][self.below(4)]).map(|_| self.draft()).collect(),
+                        options: self.put_options(),
+                        writer: self.writer(),
+                    },
+                    Command::Store { .. } => Command::Store {
+                        record: self.record(),
+                        expected: [None, Some(0)][self.below(2)],
+                        republish: self.below(2) == 0,
+                        wait: [Wait::Replicas(1), Wait::Quorum, Wait::All][self.below(3)],
+                    },
+                    Command::StoreMany { .. } => Command::StoreMany {
+                        records: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.record()).collect(),
+                        republish: self.below(2) == 0,
+                    },
+                    Command::Bootstrap { .. } => Command::Bootstrap { contacts: self.contacts() },
+                    Command::Ping { .. } => Command::Ping { contact: self.contact() },
+                    Command::QueryPeer { .. } => Command::QueryPeer {
+                        contact: self.contact(),
+                        target: self.key(),
+                    },
+                    Command::ExtendTtl { .. } => Command::ExtendTtl {
+                        keys: (0..[0, 1, 3, 300][self.below(4)]).map(|_| self.key()).collect(),
+                        replicas: self.class(),
+                        expiry: UnixTime::from_secs([0, 1_086_400, u64::MAX][self.below(3)]),
+        quorum: None,
+                    },
+                    Command::Query { .. } => Command::Query {
+                        key: self.key(),
+                        protocol: "any".into(),
+                        payload: "question".into(),
+                    },
+                    Command::QuerySpace { .. } => Command::QuerySpace { contact: self.contact() },
+                    Command::Forget { .. } => Command::Forget { contact: self.contact(), id: self.id() },
+                    Command::CountReplicas { .. } => Command::CountReplicas { leased_only: self.below(2) == 0 },
+                    Command::Synchronize { .. } => Command::Synchronize { contact: self.contact() },
+                })
     }
 
     fn request(&mut self) -> Request {

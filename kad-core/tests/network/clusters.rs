@@ -531,6 +531,7 @@ fn a_republication_sends_keys_and_gives_each_holder_the_value_with_its_new_expir
             keys,
             replicas,
             expiry,
+            quorum: None,
         },
     );
     for (record, stored) in records.iter().zip(&results) {

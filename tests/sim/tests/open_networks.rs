@@ -277,6 +277,7 @@ impl Attack {
             keys: file.iter().map(Record::key).collect(),
             replicas: ReplicaClass::Chunk,
             expiry: world.now().unix + 24 * HOUR,
+            quorum: None,
         };
         let outcome::StoredMany { placements } = world.ask(writers[0], extend_ttl).0.unwrap();
         for (chunk, placement) in file.iter().zip(placements) {
@@ -454,6 +455,7 @@ fn liars_in_one_subnet_do_not_delay_a_periodic_repair() {
             keys: file.iter().map(Record::key).collect(),
             replicas: ReplicaClass::Chunk,
             expiry: world.now().unix + 24 * HOUR,
+            quorum: None,
         };
         let _: outcome::StoredMany<_> = world.ask(0, extend_ttl).0.unwrap();
         world.run_for(HOUR);

@@ -66,6 +66,7 @@ impl Node {
                 keys: asked.clone(),
                 replicas,
                 expiry,
+                quorum: options.quorum,
             };
             let (outcome::StoredMany { placements }, stats) =
                 match self.inner.engine.ask(command).await {

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use kad_core::record::{Content, ReplicaClass};
+use kad_node::testing::{self, AccessLink, Network};
 use kad_node::unstable::{Internals, PutOptions};
-use kad_node::{Key, ModePolicy, Node, Record, testing};
+use kad_node::{Key, ModePolicy, Node, Record};
 
 use super::costs::start_ids;
 use super::swarm::Trickling;
 use super::tactics::{Pace, Tactics};
 use super::{MAX_DELAY, start_at};
 use crate::library::operations::drivers::{address, builder};
-use crate::support::{DAY, HOUR, replicas};
+use crate::support::{DAY, HOUR, MINUTE, replicas};
 
 const CHUNKS: u8 = 40;
 
@@ -147,5 +148,110 @@ fn the_next_node_takes_a_replica_that_would_need_the_last_tenth_of_a_store() {
         for key in keys {
             assert!(replicas(&nodes, key).await >= 5);
         }
+    });
+}
+
+/// Starts one node behind each link. Round trips are short, so that a slow link stands out.
+async fn start_behind(network: &Network, links: &[AccessLink]) -> Vec<Node> {
+    network.set_latency(Duration::from_millis(10)..=Duration::from_millis(40));
+    let mut nodes = Vec::new();
+    for &link in links {
+        nodes.push(network.start_behind(builder(), link).await.unwrap());
+    }
+    network.sleep(2 * MINUTE).await;
+    nodes
+}
+
+const NEAR: AccessLink = AccessLink::IDEAL;
+
+const fn distant(millis: u64) -> AccessLink {
+    AccessLink {
+        round_trip: Duration::from_millis(millis),
+        ..NEAR
+    }
+}
+
+const fn narrow(rate: u64) -> AccessLink {
+    AccessLink {
+        up: rate,
+        down: rate,
+        ..NEAR
+    }
+}
+
+#[test]
+fn the_ids_of_a_subnet_do_not_become_a_quorum_by_answering_first() {
+    for (bootstrap, millis) in [(NEAR, 500), (distant(600), 600)] {
+        testing::run(11, async |network| {
+            let far = distant(millis);
+            let nodes = start_behind(&network, &[bootstrap, far, far, far]).await;
+            start_ids(&network, &nodes, 40, 0, |id| [66, 0, 0, 1 + id as u8])
+                .join(60)
+                .await;
+
+            for byte in 100..105 {
+                let builder = builder()
+                    .mode(ModePolicy::Client)
+                    .bootstrap(nodes[0].local());
+                let client = network
+                    .spawn_at(address(byte.into()), builder)
+                    .await
+                    .unwrap();
+                let stored = client.immutable().put([byte; 5000]).await.unwrap();
+                assert!(replicas(&nodes, stored.key).await >= 2, "{stored:?}");
+            }
+        });
+    }
+}
+
+#[test]
+fn uploads_wait_for_the_slow_subnets_that_their_quorum_needs() {
+    let cases = [
+        ([NEAR, NEAR, NEAR, distant(700)], Some(4)),
+        ([NEAR, NEAR, NEAR, narrow(1_000_000)], Some(4)),
+        ([NEAR, NEAR, narrow(500_000), narrow(500_000)], None),
+    ];
+    for (links, quorum) in cases {
+        testing::run(12, async |network| {
+            let nodes = start_behind(&network, &links).await;
+            let values = nodes[0].immutable();
+
+            let batch = values
+                .put_many((0..40).map(|byte| [byte; 10_000]))
+                .quorum(quorum);
+            assert_eq!(batch.await.unwrap().failed, 0);
+            for byte in 40..60 {
+                values
+                    .put([byte; 10_000])
+                    .quorum(quorum)
+                    .wait_for_all()
+                    .await
+                    .unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn the_ids_of_a_subnet_get_the_bytes_of_a_value_only_once() {
+    testing::run(13, async |network| {
+        let nodes = start_behind(&network, &[narrow(2_000_000), NEAR, NEAR, NEAR]).await;
+        let swarm = start_ids(&network, &nodes, 60, 0, |id| [66, 0, 0, 1 + id as u8]);
+        swarm.join(60).await;
+        swarm.attack(Tactics {
+            wants_offers: true,
+            ..Tactics::inconspicuous()
+        });
+
+        // Each transfer takes 1 s.
+        let began = network.elapsed();
+        nodes[0]
+            .immutable()
+            .put(vec![0; 250_000])
+            .wait_for_all()
+            .await
+            .unwrap();
+        let elapsed = network.elapsed() - began;
+        assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
     });
 }
