@@ -38,7 +38,7 @@ mod shortlist;
 
 use alloc::vec::Vec;
 
-pub(crate) use self::delays::{Delays, MIN_ALLOWANCE, SlowSubnets};
+pub(crate) use self::delays::{CHECK_INTERVAL, Delays, MIN_ALLOWANCE, SlowSubnets};
 use self::paths::PathCheck;
 pub(crate) use self::recent::RecentHolders;
 pub(crate) use self::referrers::Referrers;

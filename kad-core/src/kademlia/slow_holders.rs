@@ -16,8 +16,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::slow_subnets::CHECK_INTERVAL;
-use crate::lookup::MIN_ALLOWANCE;
+use crate::lookup::{CHECK_INTERVAL, MIN_ALLOWANCE};
 use crate::protocol::message::{Request, Response};
 use crate::query::requests::{PendingRequest, RequestEnd, RequestKind, RequestState};
 use crate::query::{Query, Upload};

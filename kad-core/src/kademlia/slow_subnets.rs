@@ -11,15 +11,12 @@ use super::Kademlia;
 use super::slow_holders::SlowHolders;
 use super::timers::Timer;
 use crate::limits::source::Source;
-use crate::lookup::{Delays, Lookup, MIN_LATE_PEERS, SlowSubnets};
+use crate::lookup::{CHECK_INTERVAL, Delays, Lookup, MIN_LATE_PEERS, SlowSubnets};
 use crate::query::Query;
 use crate::query::requests::{Deadlines, PendingRequest, RequestEnd, RequestState};
 use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Instant, NetworkKind};
-
-/// How often a query looks for slow subnets.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long all lookups ignore the contacts of a subnet that has made contacts up. An operation has
 /// several queries, and each would otherwise lose the same time again.

@@ -26,6 +26,9 @@ use crate::{Address, Duration, Instant};
 /// request across the world.
 pub(crate) const MIN_ALLOWANCE: Duration = Duration::from_millis(600);
 
+/// How often a query looks for slow subnets.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A subnet may take 3 times as long as the median of the other subnets.
 const ALLOWANCE_FACTOR: u32 = 3;
 
