@@ -7,6 +7,7 @@
 //! | `operations.rs`, `batches.rs`, `voters.rs` | how puts and gets run; which nodes count for their quorums |
 //! | `queries.rs`, `lookups.rs` | how a query starts, advances and ends; the parameters of its lookup |
 //! | `requests.rs`, `timeouts.rs`, `dial_limits.rs` | requests to peers; late responses; which contacts may be dialled |
+//! | `slow_holders.rs` | the time that one subnet may take of a large or bulk write |
 //! | `slow_subnets.rs` | the time that one subnet may take of a query |
 //! | `contacts.rs` | which peers enter and leave the routing table |
 //! | `serving.rs`, `admission.rs` | responses to peers; which requests and records are refused |
