@@ -211,7 +211,7 @@ pub struct StoredFile {
     pub expires: UnixTime,
     /// Requests sent to other nodes, without those of failed attempts.
     pub requests: u64,
-    /// The nodes that acknowledged the root.
+    /// The peers that acknowledged the root, without this node.
     pub root_holders: Vec<Contact<NodeAddress>>,
 }
 

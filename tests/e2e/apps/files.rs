@@ -1,7 +1,6 @@
 //! Files that one node stores and other nodes read.
 #![allow(clippy::print_stdout, reason = "figures are printed with --nocapture")]
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -93,17 +92,18 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
         .holders(stored.key, Kind::Immutable)
         .await
         .unwrap();
-    let named: HashMap<_, _> = stored
+    // Either node may be a holder itself. The writer omits itself, and the reader has no contact.
+    let held = Vec::from_iter(holders.iter().map(|holder| {
+        holder
+            .contact
+            .as_ref()
+            .map_or(nodes[3].id(), |peer| peer.id)
+    }));
+    let confirmed = stored
         .root_holders
         .iter()
-        .map(|contact| (contact.id, contact))
-        .collect();
-    let held = holders.iter().filter_map(|holder| holder.contact.as_ref());
-    assert!(
-        held.filter(|contact| named.contains_key(&contact.id))
-            .count()
-            >= 2
-    );
+        .filter(|peer| held.contains(&peer.id));
+    assert!(confirmed.count() >= 2, "{stored:?} {holders:?}");
 
     for node in &nodes {
         node.shutdown().await.unwrap();
