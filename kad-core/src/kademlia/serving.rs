@@ -14,7 +14,9 @@ use crate::protocol::message::{
 use crate::query::task::record_query;
 use crate::replication::summary::Segment;
 use crate::routing::table::Entry;
-use crate::{Address, Contact, Duration, Event, Key, Kind, Output, ReplyId, StoreOp, StoreReply};
+use crate::{
+    Address, Contact, Duration, Event, Key, Kind, NetworkKind, Output, ReplyId, StoreOp, StoreReply,
+};
 
 /// Contacts that are looked up beyond those of a response, to replace the requester and failed
 /// ones.
@@ -83,7 +85,7 @@ impl<A: Address> Kademlia<A> {
                 (Deferred::FindNode(target), StoreOp::get(query))
             }
             Request::FindValue(query)
-                if query.want == Want::Replica && !self.may_forward(query.key) =>
+                if query.want == Want::Replica && !self.may_forward(query.key, &from) =>
             {
                 let response = Response::Values {
                     found: Vec::new(),
@@ -122,10 +124,12 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Whether a value may be sent to a node that was offered it, which uses up credit.
-    fn may_forward(&mut self, key: Key) -> bool {
+    fn may_forward(&mut self, key: Key, to: &Contact<A>) -> bool {
+        let is_open = self.config.network_kind == NetworkKind::Open;
+        let subnet = Source::of_subnet(&to.address).filter(|_| is_open);
         self.forwarding
             .as_mut()
-            .is_some_and(|credit| credit.take(key))
+            .is_some_and(|credit| credit.take(key, subnet.unwrap_or(Source::UNKNOWN)))
     }
 
     /// The response to a request for which the store has replied.

@@ -25,8 +25,8 @@ use crate::replication::replicas::FETCHES_PER_SOURCE;
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Instant, Kind, NetworkKind, Verdict};
 
-/// The time for which each upload waits for a source or a straggler. A file keeps so many chunks in
-/// flight that each takes up to 1 s at its slowest holder.
+/// The time for which each upload waits for a source or a straggler. Concurrent uploads may queue
+/// for 1 s at an honest holder.
 const UPLOAD_ALLOWANCE: Duration = Duration::from_millis(1200);
 
 /// The bytes per second that a holder is expected to fetch at least: 200 kbit/s.

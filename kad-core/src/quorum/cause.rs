@@ -34,7 +34,7 @@ pub enum Reason {
     Failing,
     /// The node does not admit this node.
     NotAdmitted,
-    /// The node does not answer.
+    /// The node does not answer in time.
     Unreachable,
     /// The node does not store this kind of record.
     UnknownKind,

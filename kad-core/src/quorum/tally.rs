@@ -221,6 +221,11 @@ impl Poll<'_> {
         if !has_storing_peer && absent.is_empty() {
             absent.extend(voters.absence.map(Vote::No));
         }
+        // The only subnet that answers is no quorum.
+        let present_votes = votes.iter().filter(|vote| !vote.abstains()).count();
+        if counts_subnets && silent > 0 && has_storing_peer && present_votes == 1 {
+            absent.push(Vote::No(Reason::Unreachable));
+        }
         if is_exhaustive {
             nodes.extend(&absent);
             votes.extend(&absent);
@@ -229,9 +234,8 @@ impl Poll<'_> {
         let mut storing = votes.iter().filter(|vote| !vote.abstains()).count();
         if !is_exhaustive {
             storing = usize::MAX;
-        } else if has_storing_peer && (self.local.is_some() || counts_subnets && silent > 0) {
-            // The local store is not a quorum, even if no peer knows this kind of record. Neither
-            // is the only subnet that answers.
+        } else if has_storing_peer && self.local.is_some() {
+            // The local store is not a quorum, even if no peer knows this kind of record.
             storing = storing.max(2);
         }
 

@@ -4,44 +4,67 @@
 //! holder passes on only values that it was sent in a STORE, and each of them once for each
 //! replica. The bytes that a publisher causes are then at most k times the bytes that it has sent,
 //! whatever the number of its ids and addresses.
+//!
+//! In an open network, one subnet must not use up the credit of the other subnets. The fetches of the
+//! most active other subnet therefore count once, and the bound is 2 k.
 
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
 
 use crate::Key;
+use crate::limits::source::Source;
 
-/// Values that can be passed on: 1 GiB of chunks, in 300 kB of memory. Full: the oldest value is no
+/// Values that can be passed on: 1 GiB of chunks, in 1 MB of memory. Full: the oldest value is no
 /// longer passed on, and its publisher sends it to the next node itself.
 const MAX_VALUES: usize = 4096;
 
 /// How often each value that was sent to this node may still be passed on.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardingCredit {
-    remaining: BTreeMap<Key, usize>,
-    /// The keys of `remaining`, oldest first.
+    values: BTreeMap<Key, Credit>,
+    /// The keys of `values`, oldest first.
     order: VecDeque<Key>,
+}
+
+#[derive(Debug)]
+struct Credit {
+    replicas: usize,
+    /// The subnet of each fetch, in ascending order. Fewer than twice `replicas`.
+    fetches: Vec<Source>,
 }
 
 impl ForwardingCredit {
     /// A peer has sent a value with this number of replicas. That covers the other holders, and one
     /// replacement.
     pub(crate) fn grant(&mut self, key: Key, replicas: usize) {
-        if self.remaining.insert(key, replicas).is_none() {
+        let credit = Credit {
+            replicas,
+            fetches: Vec::new(),
+        };
+        if self.values.insert(key, credit).is_none() {
             self.order.push_back(key);
         }
         if self.order.len() > MAX_VALUES
             && let Some(oldest) = self.order.pop_front()
         {
-            self.remaining.remove(&oldest);
+            self.values.remove(&oldest);
         }
     }
 
-    /// Whether the value may be passed on once more, which uses up that credit.
-    pub(crate) fn take(&mut self, key: Key) -> bool {
-        let remaining = self
-            .remaining
-            .get_mut(&key)
-            .filter(|remaining| **remaining > 0);
-        remaining.map(|remaining| *remaining -= 1).is_some()
+    /// Whether the value may be passed on once more to this subnet, which uses up that credit.
+    pub(crate) fn take(&mut self, key: Key, subnet: Source) -> bool {
+        let Some(Credit { replicas, fetches }) = self.values.get_mut(&key) else {
+            return false;
+        };
+
+        let other_subnets = fetches.chunk_by(Source::eq).filter(|run| run[0] != subnet);
+        let uncounted = other_subnets.map(|run| run.len() - 1).max().unwrap_or(0);
+        let has_credit = fetches.len() - uncounted < *replicas;
+        if has_credit {
+            fetches.push(subnet);
+            fetches.sort_unstable();
+        }
+        has_credit
     }
 }
 
@@ -54,17 +77,33 @@ mod tests {
     }
 
     #[test]
+    fn one_subnet_cannot_use_up_the_credit_of_the_others() {
+        let mut credit = ForwardingCredit::default();
+        credit.grant(key(0), 5);
+
+        let mut take = |subnet| credit.take(key(0), Source::new(subnet));
+        assert_eq!((0..100).filter(|_| take(66)).count(), 5);
+        assert_eq!([1, 2, 2, 3].map(&mut take), [true; 4]);
+        assert!(!(0..100).any(take));
+    }
+
+    #[test]
     fn each_store_grants_forwarding_credit_and_only_recent_values_keep_it() {
         let mut credit = ForwardingCredit::default();
-        assert!(!credit.take(key(0)));
+        assert!(!credit.take(key(0), Source::UNKNOWN));
         for _ in 0..2 {
             credit.grant(key(0), 5);
-            assert_eq!((0..100).filter(|_| credit.take(key(0))).count(), 5);
+            assert_eq!(
+                (0..100)
+                    .filter(|_| credit.take(key(0), Source::UNKNOWN))
+                    .count(),
+                5
+            );
         }
         (1..=MAX_VALUES + 1).for_each(|number| credit.grant(key(number), 5));
-        assert!(!credit.take(key(1)) && credit.take(key(2)));
+        assert!(!credit.take(key(1), Source::UNKNOWN) && credit.take(key(2), Source::UNKNOWN));
         assert_eq!(
-            (credit.remaining.len(), credit.order.len()),
+            (credit.values.len(), credit.order.len()),
             (MAX_VALUES, MAX_VALUES)
         );
     }

@@ -272,7 +272,12 @@ impl<A: Address> Publish<A> {
         let records = || self.placement.records.iter();
         let has_more = matches!(self.origin, Origin::Due(_))
             || records().any(|placed| placed.progress == Progress::Unassigned);
-        if self.state != State::Sending || has_more && !self.placement.has_spare_subnet() {
+
+        // Later records may need each subnet, but not a subnet whose ids refuse one after another.
+        let needs_all_subnets = has_more
+            && !self.placement.has_spare_subnet()
+            && !records().any(|placed| placed.replicas.is_retrying_subnet());
+        if self.state != State::Sending || needs_all_subnets {
             return false;
         }
 

@@ -10,6 +10,8 @@
 //!
 //! A node passes on only values that it was sent, once for each replica (`forwarding.rs`). A node
 //! that could not fetch a value gets its bytes, and can then pass it on too.
+//! In an open network, the other such nodes try once more at that new source. A source that withholds
+//! the value then costs this node one transfer, and not one for each replica.
 
 use alloc::vec::Vec;
 
@@ -157,6 +159,8 @@ struct Replica<A> {
     node: Contact<A>,
     /// The last message to the node.
     sent: Sent,
+    /// The source of its first fetch, while it may try a second source.
+    first_source: Option<NodeId>,
     /// Whether the node has not answered it yet.
     is_in_flight: bool,
     /// Whether the response to that message is late.
@@ -230,6 +234,7 @@ impl<A: Address> Replicas<A> {
             self.replicas.push(Replica {
                 node,
                 sent: Sent::Nothing,
+                first_source: None,
                 is_in_flight: false,
                 is_late: false,
                 is_overdue: false,
@@ -429,6 +434,21 @@ impl<A: Address> Replicas<A> {
         replicas.all(|replica| replica.verdict.is_some() || replica.has_failed)
     }
 
+    /// Whether it waits for a node in a subnet in which another node has refused or failed.
+    pub(crate) fn is_retrying_subnet(&self) -> bool {
+        let is_replaced = |replica: &&Replica<A>| {
+            replica
+                .verdict
+                .map_or(replica.has_failed, |verdict| verdict.needs_other_holder())
+        };
+        self.live()
+            .filter(|replica| replica.is_in_flight)
+            .any(|pending| {
+                let mut replaced = self.replicas.iter().filter(is_replaced);
+                replaced.any(|replica| replica.node.subnet() == pending.node.subnet())
+            })
+    }
+
     /// Whether an abandoned response may still come.
     pub(crate) fn is_response_overdue(&self) -> bool {
         self.replicas.iter().any(|replica| replica.is_overdue)
@@ -494,18 +514,33 @@ impl<A: Address> Replicas<A> {
         own + holders::count(nodes().filter(|node| node.subnet() != subnet), self.network)
     }
 
+    /// The other subnet at which the first fetch of a node has failed, if a second fetch is worth its
+    /// time. After a stalled fetch, it is not.
+    fn withholding_subnet(&self, replica: &Replica<A>) -> Option<u64> {
+        let source = &self.get(replica.first_source?)?.node;
+        let may_retry = self.network == NetworkKind::Open
+            && self.has_bytes
+            && !self.is_slow_source(source)
+            && source.subnet() != replica.node.subnet();
+        source.subnet().filter(|_| may_retry)
+    }
+
     /// What a node that waits for the record is sent next. If nothing is in flight, it is not
     /// [`Next::Wait`].
     pub(crate) fn next_for(&self, node: NodeId) -> Next {
         let recipient = self.get(node);
         let sent = recipient.map_or(Sent::Nothing, |replica| replica.sent);
-        if !self.is_offered || sent == Sent::Holders {
+        let withholding = recipient.and_then(|replica| self.withholding_subnet(replica));
+        if !self.is_offered || sent == Sent::Holders && withholding.is_none() {
             return Next::Store;
         }
 
         // The nodes of a slow subnet still fetch from each other, as they may be the whole network.
         let is_slow = |replica: &Replica<A>| self.is_slow_source(&replica.node);
-        let is_usable = |source: &Replica<A>| !is_slow(source) || recipient.is_some_and(is_slow);
+        let is_usable = |source: &Replica<A>| {
+            let withholds = withholding.is_some() && source.node.subnet() == withholding;
+            !withholds && (!is_slow(source) || recipient.is_some_and(is_slow))
+        };
 
         // A TTL extension names any holders, as one of them may have been sent the value a moment
         // ago.
@@ -562,6 +597,11 @@ impl<A: Address> Replicas<A> {
             Next::Offer(_) => Sent::Holders,
         };
         if let Some(replica) = self.get_mut(node) {
+            replica.first_source = match next {
+                Next::Offer(holders) if replica.sent != Sent::Holders => holders.first().copied(),
+                _ => None,
+            };
+
             // A node that has failed at one address may be asked at another.
             replica.sent = sent;
             replica.is_in_flight = true;

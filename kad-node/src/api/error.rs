@@ -194,7 +194,10 @@ impl From<NodeError> for Problem {
                             && cause.is_unanimous
                     });
                 let attainable = shortfall.received.max(usize::from(skips_local));
-                if attainable > 0 && !reads_file && reason != Some(Reason::Clock) {
+                // The only subnet that answers may be hostile.
+                let is_one_subnet = shortfall.counts_subnets && attainable == 1;
+                if attainable > 0 && !is_one_subnet && !reads_file && reason != Some(Reason::Clock)
+                {
                     hint = format!("{hint}; or accept fewer nodes with --quorum {attainable}");
                 }
 

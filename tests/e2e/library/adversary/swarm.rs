@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use futures::future::join_all;
-use kad_core::protocol::{Request, Response};
+use kad_core::protocol::{FindValue, Offered, Request, Response, Want};
 use kad_net::memory::{MemoryError, MemoryReply, MemoryTransport};
 use kad_net::wire::watch::Watch;
 use kad_net::wire::{Codec, Scope};
@@ -21,12 +21,18 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::messages::{Generator, Peer};
-use super::tactics::{Form, Pace, Tactics, one};
+use super::tactics::{Form, Pace, TRICKLE_TIME, Tactics, one};
 use crate::library::operations::drivers::KINDS;
 use crate::support::{MINUTE, contact};
 
-/// The first bytes of an answer that trickles. [`Trickling`] removes them.
+/// The first bytes of an answer that trickles, before its duration. [`Trickling`] removes them.
 const TRICKLE: &[u8] = b"trickle";
+
+fn trickling(frame: &[u8], time: Duration) -> Bytes {
+    [TRICKLE, &time.as_millis().to_be_bytes(), frame]
+        .concat()
+        .into()
+}
 
 /// The hostile ids, which answer until the simulation ends.
 pub(super) struct Swarm {
@@ -182,9 +188,10 @@ impl Swarm {
         }
 
         match pace {
-            Pace::Prompt | Pace::TrickleReads => {}
-            Pace::After(delay) => sleep(delay).await,
-            Pace::Trickle => frame = [TRICKLE, &frame].concat().into(),
+            Pace::Prompt => {}
+            Pace::After(delay) | Pace::OffersAfter(delay) => sleep(delay).await,
+            Pace::Trickle => frame = trickling(&frame, TRICKLE_TIME),
+            Pace::TrickleReads(time) => frame = trickling(&frame, time),
             Pace::Never => return sleep(2 * MINUTE).await,
         }
         if !matches!(form, Form::Reset) {
@@ -192,7 +199,7 @@ impl Swarm {
         }
     }
 
-    fn choose_answer(&self, own: Peer, from: Peer, frame: Bytes) -> (Bytes, Pace, Form) {
+    fn choose_answer(self: &Arc<Self>, own: Peer, from: Peer, frame: Bytes) -> (Bytes, Pace, Form) {
         let generator = &mut *self.generator.lock();
         let pace = one(&mut generator.rng, &generator.tactics.paces);
         let form = one(&mut generator.rng, &generator.tactics.forms);
@@ -205,8 +212,18 @@ impl Swarm {
             .decode_request(self.network.now(), frame)
             .unwrap()
             .request;
+        if generator.tactics.drains_sources
+            && let Request::Offer { entries } = &request
+        {
+            for offered in entries {
+                tokio::spawn(self.clone().drain_sources(offered.clone()));
+            }
+        }
+
         let pace = match (pace, &request) {
-            (Pace::TrickleReads, Request::FindValue(_)) => Pace::Trickle,
+            (Pace::TrickleReads(_), Request::FindValue(_))
+            | (Pace::OffersAfter(_), Request::Offer { .. }) => pace,
+            (Pace::TrickleReads(_) | Pace::OffersAfter(_), _) => Pace::Prompt,
             _ => pace,
         };
         let is_exempt = request == Request::Ping && generator.tactics.answers_pings;
@@ -215,6 +232,22 @@ impl Swarm {
             (frame, Pace::Prompt, Form::Valid)
         } else {
             (frame, pace, form)
+        }
+    }
+
+    async fn drain_sources(self: Arc<Self>, offered: Offered) {
+        let fetch = Request::FindValue(FindValue {
+            key: offered.key,
+            kind: Kind::Immutable,
+            want: Want::Replica,
+            min_version: 0,
+            after: None,
+        });
+        let mut sources = self.generator.lock().victims.clone();
+        sources.retain(|victim| offered.holders.contains(&victim.id));
+
+        for source in &sources {
+            join_all((0..20).map(|_| self.send(source, &fetch, false))).await;
         }
     }
 
@@ -242,11 +275,11 @@ impl Transport for Trickling {
     ) -> Result<Answer, MemoryError> {
         let mut answer = self.0.request_with_progress(to, frame, progress).await?;
         if answer.frame.starts_with(TRICKLE) {
-            for _ in 0..250 {
+            answer.frame.advance(TRICKLE.len());
+            for _ in 0..answer.frame.get_u128() / 100 {
                 progress(true);
                 sleep(Duration::from_millis(100)).await;
             }
-            answer.frame = answer.frame.slice(TRICKLE.len()..);
         }
         Ok(answer)
     }

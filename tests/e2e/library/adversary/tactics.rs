@@ -31,9 +31,14 @@ pub(super) enum Pace {
     /// Bytes of the answer keep arriving for 25 s.
     Trickle,
     Never,
-    /// Only the answers to reads trickle, so that the id is chosen as a source.
-    TrickleReads,
+    /// Only the answers to reads trickle, for this time, so that the id is chosen as a source.
+    TrickleReads(Duration),
+    /// Only the answers to OFFERs are late, so that lookups do not avoid the id.
+    OffersAfter(Duration),
 }
+
+/// The time for which an answer trickles by default.
+pub(super) const TRICKLE_TIME: Duration = Duration::from_secs(25);
 
 /// The form of an answer.
 #[derive(Debug, Clone, Copy)]
@@ -87,6 +92,8 @@ pub(super) struct Tactics {
     pub(super) verdicts: Vec<Verdict>,
     /// Whether the ids want each offered value, whatever their verdict on its bytes.
     pub(super) wants_offers: bool,
+    /// Whether an id fetches each offered value until its source has no forwarding credit.
+    pub(super) drains_sources: bool,
     pub(super) coverages: Vec<Coverage>,
     pub(super) stores: bool,
     /// Whether PONGs have a wrong clock, address and kind of network.
@@ -106,6 +113,7 @@ impl Tactics {
             records: vec![Records::None],
             verdicts: vec![Verdict::Stored],
             wants_offers: false,
+            drains_sources: false,
             coverages: vec![Coverage::Full],
             stores: true,
             has_false_pongs: false,
@@ -130,7 +138,7 @@ impl Tactics {
             short,
             long,
             Pace::Trickle,
-            Pace::TrickleReads,
+            Pace::TrickleReads(TRICKLE_TIME),
             Pace::Never,
         ];
         let contacts = [

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use kad_core::Verdict;
+use kad_core::quorum::Reason;
 use kad_core::record::{Content, ReplicaClass};
 use kad_node::testing::{self, AccessLink, Network};
 use kad_node::unstable::{Internals, PutOptions};
-use kad_node::{Key, ModePolicy, Node, Record};
+use kad_node::{Key, ModePolicy, Node, NodeError, Record};
 
 use super::costs::start_ids;
 use super::swarm::Trickling;
-use super::tactics::{Pace, Tactics};
+use super::tactics::{Pace, Records, TRICKLE_TIME, Tactics};
 use super::{MAX_DELAY, start_at};
 use crate::library::operations::drivers::{address, builder};
 use crate::support::{DAY, HOUR, MINUTE, replicas};
@@ -24,10 +26,39 @@ const fn after(millis: u64) -> Pace {
 }
 
 async fn put_chunk(node: &Node, byte: u8) -> Key {
+    put_chunk_of(node, &[byte; 5000]).await
+}
+
+async fn put_chunk_of(node: &Node, bytes: &[u8]) -> Key {
     let now = node.now();
-    let chunk = Record::with_content(Content::CHUNK, &[byte; 5000], now + DAY, node.rules(), now);
+    let chunk = Record::with_content(Content::CHUNK, bytes, now + DAY, node.rules(), now);
     let put = node.put_record(chunk.unwrap()).wait_for_all();
     put.await.unwrap().key
+}
+
+async fn extend_ttl(node: &Node, keys: &[Key]) {
+    let expiry = node.now() + 2 * DAY;
+    let extension = Internals::of(node).extend_ttl(
+        keys.to_vec(),
+        ReplicaClass::Chunk,
+        expiry,
+        PutOptions::default(),
+    );
+    for (_, outcome) in extension.await.unwrap().outcomes {
+        outcome.unwrap();
+    }
+}
+
+async fn start_client(network: &Network, bootstrap: &Node, number: usize) -> Node {
+    let builder = builder()
+        .mode(ModePolicy::Client)
+        .bootstrap(bootstrap.local());
+    let client = network
+        .spawn_wrapped(address(number), builder, Trickling)
+        .await
+        .unwrap();
+    client.joined().await.unwrap();
+    client
 }
 
 /// The times in which a client writes the chunks one after another, extends their TTL, and reads them.
@@ -37,14 +68,7 @@ fn transfer(honest: usize, ids: u16, pace: Pace) -> [Duration; 3] {
         let swarm = start_ids(&network, &nodes, ids, 0, |id| [66, 0, 0, 1 + id as u8]);
         swarm.join(ids.into()).await;
 
-        let builder = builder()
-            .mode(ModePolicy::Client)
-            .bootstrap(nodes[0].local());
-        let client = network
-            .spawn_wrapped(address(100), builder, Trickling)
-            .await
-            .unwrap();
-        client.joined().await.unwrap();
+        let client = start_client(&network, &nodes[0], 100).await;
         swarm.attack(Tactics {
             paces: vec![pace],
             wants_offers: true,
@@ -58,20 +82,17 @@ fn transfer(honest: usize, ids: u16, pace: Pace) -> [Duration; 3] {
         }
         let written = network.elapsed();
 
-        let internals = Internals::of(&client);
-        let extension = internals.extend_ttl(
-            keys.clone(),
-            ReplicaClass::Chunk,
-            network.now() + 2 * DAY,
-            PutOptions::default(),
-        );
-        for (_, outcome) in extension.await.unwrap().outcomes {
-            outcome.unwrap();
-        }
+        extend_ttl(&client, &keys).await;
         let extended = network.elapsed();
 
         for key in keys {
-            assert!(internals.get_large(key).await.unwrap().is_some());
+            assert!(
+                Internals::of(&client)
+                    .get_large(key)
+                    .await
+                    .unwrap()
+                    .is_some()
+            );
             assert!(replicas(&nodes, key).await >= honest.min(4));
         }
         [
@@ -86,7 +107,12 @@ fn transfer(honest: usize, ids: u16, pace: Pace) -> [Duration; 3] {
 fn a_slow_subnet_delays_a_series_of_chunks_once_and_not_for_each_chunk() {
     for (honest, ids) in NETWORKS {
         let control: Duration = transfer(honest, ids, Pace::Prompt).iter().sum();
-        for pace in [after(1500), after(3500), Pace::TrickleReads, Pace::Never] {
+        for pace in [
+            after(1500),
+            after(3500),
+            Pace::TrickleReads(TRICKLE_TIME),
+            Pace::Never,
+        ] {
             let times = transfer(honest, ids, pace);
             println!(
                 "{honest} honest subnets, {ids} ids, {pace:?}: {times:?}; if prompt {control:?} in all"
@@ -253,5 +279,133 @@ fn the_ids_of_a_subnet_get_the_bytes_of_a_value_only_once() {
             .unwrap();
         let elapsed = network.elapsed() - began;
         assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
+    });
+}
+
+#[test]
+fn a_subnet_that_withholds_values_or_drains_their_sources_costs_one_more_transfer() {
+    for (ids, drains_sources) in [(1, false), (40, true)] {
+        testing::run(14, async |network| {
+            let nodes = start_behind(&network, &[NEAR; 4]).await;
+            let swarm = start_ids(&network, &nodes, ids, 0, |id| [66, 0, 0, 1 + id as u8]);
+            swarm.join(ids.into()).await;
+            swarm.attack(Tactics {
+                wants_offers: true,
+                drains_sources,
+                ..Tactics::inconspicuous()
+            });
+
+            let client = start_client(&network, &nodes[0], 100).await;
+            for byte in 0..10 {
+                let key = put_chunk_of(&client, &vec![byte; 100_000]).await;
+                assert_eq!(replicas(&nodes, key).await, 4);
+            }
+
+            let sent = client
+                .diagnostics()
+                .stats()
+                .await
+                .unwrap()
+                .transport
+                .bytes_sent;
+            assert!(
+                (1_000_000..2_100_000).contains(&sent),
+                "{ids} ids: {sent} bytes"
+            );
+        });
+    }
+}
+
+/// With fewer honest subnets than replicas, each id that refuses is replaced by the next id.
+#[test]
+fn ids_that_refuse_one_after_another_do_not_prolong_a_batch() {
+    for (honest, verdict) in [
+        (3, Verdict::Failed),
+        (4, Verdict::Full),
+        (4, Verdict::Wanted),
+    ] {
+        testing::run(17, async |network| {
+            let nodes = start_at(&network, (0..honest).map(address), builder).await;
+            let swarm = start_ids(&network, &nodes, 60, 0, |id| [66, 0, 0, 1 + id as u8]);
+            swarm.join(60).await;
+            let client = start_client(&network, &nodes[0], 100).await;
+            let mut keys = Vec::new();
+            for byte in 0..8 {
+                keys.push(put_chunk(&client, byte).await);
+            }
+
+            swarm.attack(Tactics {
+                paces: vec![Pace::OffersAfter(Duration::from_millis(400))],
+                verdicts: vec![verdict],
+                ..Tactics::inconspicuous()
+            });
+            let began = network.elapsed();
+            extend_ttl(&client, &keys).await;
+            let elapsed = network.elapsed() - began;
+            assert!(elapsed < Duration::from_secs(8), "{verdict:?}: {elapsed:?}");
+        });
+    }
+}
+
+/// Each answer is a little slower than the last, so that none looks unusual.
+#[test]
+fn a_subnet_cannot_make_each_read_of_a_chunk_slower_than_the_last() {
+    for pause in [Duration::ZERO, 2 * MINUTE] {
+        testing::run(15, async |network| {
+            let nodes = start_behind(&network, &[distant(100); 4]).await;
+            let swarm = start_ids(&network, &nodes, 1, 0, |_| [66, 0, 0, 1]);
+            swarm.join(1).await;
+            let tactics = |pace| Tactics {
+                paces: vec![pace],
+                records: vec![Records::Oldest],
+                wants_offers: true,
+                ..Tactics::inconspicuous()
+            };
+            swarm.attack(tactics(Pace::Prompt));
+            let key = put_chunk_of(&nodes[0], &vec![0; 100_000]).await;
+
+            let client = start_client(&network, &nodes[0], 100).await;
+            let mut times = Vec::new();
+            for seconds in 1..=20 {
+                swarm.attack(tactics(Pace::TrickleReads(Duration::from_secs(seconds))));
+                network.sleep(pause).await;
+
+                let began = network.elapsed();
+                assert!(
+                    Internals::of(&client)
+                        .get_large(key)
+                        .await
+                        .unwrap()
+                        .is_some()
+                );
+                times.push(network.elapsed() - began);
+            }
+
+            // A slow source is avoided for a minute. After that, it gets a few times the usual time.
+            let limit = Duration::from_secs(if pause.is_zero() { 2 } else { 7 });
+            assert!(times.iter().all(|&time| time < limit), "{times:?}");
+        });
+    }
+}
+
+/// A client cannot tell these servers from hostile ids that have outrun three honest subnets.
+#[test]
+fn the_last_subnet_becomes_a_quorum_only_after_the_others_are_forgotten() {
+    testing::run(16, async |network| {
+        let one_subnet = (1..=5).map(|host| ([22, 0, 0, host], 4000).into());
+        let nodes = start_at(&network, one_subnet.chain((0..3).map(address)), builder).await;
+        for node in &nodes[5..] {
+            network.crash(node).await;
+        }
+
+        let client = start_client(&network, &nodes[0], 100).await;
+        let put = client.immutable().put("early").await;
+        let Err(NodeError::QuorumNotMet { shortfall, .. }) = put else {
+            panic!("{put:?}");
+        };
+        assert_eq!(shortfall.cause.unwrap().reason, Reason::Unreachable);
+
+        network.sleep(2 * MINUTE).await;
+        client.immutable().put("later").await.unwrap();
     });
 }

@@ -82,6 +82,9 @@ impl<K> Put<K> {
 
     /// Waits for the answers of the whole replica set. By default, the write returns once enough
     /// nodes have acknowledged it, and finishes in the background.
+    ///
+    /// In an open network, a subnet that is much slower than all others counts as unreachable after
+    /// 4 s, unless the quorum needs it. Set a [`quorum`](Self::quorum) to require a number of replicas.
     pub fn wait_for_all(mut self) -> Self {
         self.options().wait_for_all = true;
         self
