@@ -46,14 +46,20 @@ impl<A: Address> Kademlia<A> {
     /// Whether a contact may be dialled: it has proven its address, or one of the peers that named
     /// it has not reached a limit.
     pub(super) fn may_dial(&self, contact: &Contact<A>, referrers: Referrers) -> Dial {
-        if self.is_in_table(contact) {
+        let hosts = contact.address.all_subnets();
+        if hosts.iter().all(Option::is_none) || self.is_in_table(contact) {
             return Dial::Now;
         }
-        let hosts = contact.address.all_subnets();
+
+        // Concurrent requests to one contact share its dial.
+        let is_dialled = self
+            .requests
+            .values()
+            .any(|request| request.contact == *contact);
         let for_referrer = |referrer| {
             let hosts = hosts.iter().flatten();
             hosts
-                .map(|subnets| self.may_dial_host(contact, subnets, referrer))
+                .map(|subnets| self.may_dial_host(subnets, referrer, is_dialled))
                 .max()
         };
         referrers
@@ -67,9 +73,9 @@ impl<A: Address> Kademlia<A> {
     /// Whether one host may be dialled for one referrer; the referrer `None` is this node itself.
     fn may_dial_host(
         &self,
-        contact: &Contact<A>,
         subnets: &Subnets,
         referrer: Option<NonZeroU64>,
+        is_dialled: bool,
     ) -> Dial {
         let is_at = |address: &A, subnet: Width| {
             let mut others = address.all_subnets().into_iter().flatten();
@@ -88,16 +94,21 @@ impl<A: Address> Kademlia<A> {
             .count()
         };
 
-        // Concurrent requests to one contact share its dial.
+        if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(NARROW) >= MAX_FAILURES_PER_SUBNET {
+            return Dial::Never;
+        }
+        if is_dialled {
+            return Dial::Now;
+        }
+
+        // Each waiting query repeats this scan for each of its candidates, so it ends at the limit.
         let mut in_subnet = Vec::new();
         let mut at_host = Vec::new();
-        let mut is_dialled = false;
         for request in self.requests.values() {
             let other = &request.contact;
-            is_dialled |= other == contact;
             if request.is_connected()
-                || at_host.contains(&other)
                 || !is_at(&other.address, NARROW)
+                || at_host.contains(&other)
                 || self.is_in_table(other)
             {
                 continue;
@@ -108,17 +119,11 @@ impl<A: Address> Kademlia<A> {
             if is_referred(request.referrers) && is_at(&other.address, HOST) {
                 at_host.push(other);
             }
+            if at_host.len() >= MAX_DIALS_PER_HOST || in_subnet.len() >= MAX_DIALS_PER_SUBNET {
+                return Dial::Later;
+            }
         }
-        let is_at_limit =
-            at_host.len() >= MAX_DIALS_PER_HOST || in_subnet.len() >= MAX_DIALS_PER_SUBNET;
-
-        if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(NARROW) >= MAX_FAILURES_PER_SUBNET {
-            Dial::Never
-        } else if is_at_limit && !is_dialled {
-            Dial::Later
-        } else {
-            Dial::Now
-        }
+        Dial::Now
     }
 }
 

@@ -510,7 +510,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
                 let verdict = *verdicts.first().ok_or(InvalidResponse)?;
                 self.replicas.set_verified(from);
                 let is_final = self.replicas.on_verdict(from.id, verdict)
-                    || self.quorum.is_none() && self.replicas.decline_resend(from);
+                    || self.replicas.decline_resend(from, self.quorum);
                 let is_excluded = is_final && verdict.needs_other_holder();
                 Ok(LookupUpdate {
                     closer,

@@ -475,8 +475,9 @@ impl<A: Address> RegionPlacement<A> {
         for (index, verdict) in sent.into_iter().flatten().zip(verdicts) {
             let is_final = self.records.get_mut(index).is_none_or(|placed| {
                 placed.replicas.on_verdict(id, *verdict)
-                    || self.quorum.is_none()
-                        && placed.replicas.decline_resend(&self.nodes[node].contact)
+                    || placed
+                        .replicas
+                        .decline_resend(&self.nodes[node].contact, self.quorum)
             });
             if !is_final {
                 self.nodes[node].waiting.push(index);

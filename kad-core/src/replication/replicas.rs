@@ -627,8 +627,9 @@ impl<A: Address> Replicas<A> {
 
     /// Gives up a node that could not fetch the value, if another node of its subnet gets the bytes.
     /// Returns whether it did. Each id of a subnet could otherwise take the uplink for one more
-    /// transfer. This applies only where subnets vote, so that the node has no vote of its own.
-    pub(crate) fn decline_resend(&mut self, node: &Contact<A>) -> bool {
+    /// transfer. This applies only where subnets vote, so that the node has no vote of its own, and
+    /// only if the other subnets can meet an explicit quorum.
+    pub(crate) fn decline_resend(&mut self, node: &Contact<A>, quorum: Option<usize>) -> bool {
         let could_not_fetch = |id| {
             self.is_waiting(id)
                 && self
@@ -646,7 +647,13 @@ impl<A: Address> Replicas<A> {
                 && (other.sent == Sent::Record || could_not_fetch(other.node.id))
         });
         let subnets = holders::count(self.live().map(|replica| &replica.node), self.network);
-        let is_declined = has_bytes && subnets + usize::from(self.is_storing) >= MIN_VOTING_SUBNETS;
+        let elsewhere = self.live().filter(|other| {
+            other.node.subnet() != subnet && (other.verdict.is_none() || other.is_stored())
+        });
+        let is_needed = elsewhere.count() + usize::from(self.is_storing) < quorum.unwrap_or(0);
+
+        let is_declined =
+            has_bytes && !is_needed && subnets + usize::from(self.is_storing) >= MIN_VOTING_SUBNETS;
         if is_declined && let Some(replica) = self.get_mut(node.id) {
             replica.verdict = Some(Verdict::Wanted);
         }

@@ -270,15 +270,13 @@ fn the_ids_of_a_subnet_get_the_bytes_of_a_value_only_once() {
         });
 
         // Each transfer takes 1 s.
-        let began = network.elapsed();
-        nodes[0]
-            .immutable()
-            .put(vec![0; 250_000])
-            .wait_for_all()
-            .await
-            .unwrap();
-        let elapsed = network.elapsed() - began;
-        assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
+        for (byte, quorum) in [(0, None), (1, Some(3))] {
+            let began = network.elapsed();
+            let put = nodes[0].immutable().put(vec![byte; 250_000]);
+            put.quorum(quorum).wait_for_all().await.unwrap();
+            let elapsed = network.elapsed() - began;
+            assert!(elapsed < Duration::from_secs(5), "{quorum:?}: {elapsed:?}");
+        }
     });
 }
 
