@@ -97,7 +97,7 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
         holder
             .contact
             .as_ref()
-            .map_or(nodes[3].id(), |peer| peer.id)
+            .map_or_else(|| nodes[3].id(), |peer| peer.id)
     }));
     let confirmed = stored
         .root_holders
