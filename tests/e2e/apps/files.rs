@@ -13,7 +13,7 @@ use kad_node::{
 };
 
 use crate::support::apps::{SpawnApp as _, StartApp as _, with_apps};
-use crate::support::{eventually, noise, with_k};
+use crate::support::{eventually, noise, replicas, with_k};
 
 /// Refuses all records while its flag is set.
 struct Refuser(Arc<AtomicBool>);
@@ -92,18 +92,14 @@ async fn a_file_stored_through_one_node_is_read_through_another() {
         .holders(stored.key, Kind::Immutable)
         .await
         .unwrap();
-    // Either node may be a holder itself. The writer omits itself, and the reader has no contact.
-    let held = Vec::from_iter(holders.iter().map(|holder| {
-        holder
-            .contact
-            .as_ref()
-            .map_or_else(|| nodes[3].id(), |peer| peer.id)
-    }));
-    let confirmed = stored
-        .root_holders
-        .iter()
-        .filter(|peer| held.contains(&peer.id));
-    assert!(confirmed.count() >= 2, "{stored:?} {holders:?}");
+    assert!(holders.len() >= 3, "{holders:?}");
+
+    // The writer omits itself. Quorums are sloppy, so a named peer may lie beyond the k closest.
+    assert!(stored.root_holders.len() >= 2, "{stored:?}");
+    for peer in &stored.root_holders {
+        let index = nodes.iter().position(|node| node.id() == peer.id).unwrap();
+        assert_eq!(replicas(&nodes[index..=index], stored.key).await, 1);
+    }
 
     for node in &nodes {
         node.shutdown().await.unwrap();
