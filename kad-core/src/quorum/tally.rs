@@ -221,7 +221,7 @@ impl Poll<'_> {
         if !has_storing_peer && absent.is_empty() {
             absent.extend(voters.absence.map(Vote::No));
         }
-        // The only subnet that answers is no quorum.
+        // The only subnet that answers is not a quorum.
         let present_votes = votes.iter().filter(|vote| !vote.abstains()).count();
         if counts_subnets && silent > 0 && has_storing_peer && present_votes == 1 {
             absent.push(Vote::No(Reason::Unreachable));
