@@ -121,8 +121,8 @@ mod documents {
     struct Readme;
     #[doc = include_str!("../README.md")]
     struct CrateReadme;
-    #[doc = include_str!("../../docs/embedding.md")]
-    struct Embedding;
+    #[doc = include_str!("../../docs/library.md")]
+    struct Library;
     #[doc = include_str!("../../docs/tutorial.md")]
     struct Tutorial;
     #[doc = include_str!("../../docs/from-libp2p.md")]

@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 PAGES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md"))
 WITH_SCRIPTS = ["README.md", *(page for page in PAGES if "```sh run\n" in (ROOT / page).read_text())]
-WITH_COMMANDS = [*WITH_SCRIPTS, "docs/embedding.md"]
+WITH_COMMANDS = [*WITH_SCRIPTS, "docs/library.md"]
 WITH_LINKS = ["*.md", "docs/**/*.md", "tests/*.md", "tests/sim/*.md"]
 
 # tests/netns/test_members.py runs the blocks that are marked with a machine of docs/apps/members.md, or `source`;
