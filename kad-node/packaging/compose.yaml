@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/operating.md says how to build the image, and how to use them.
+# Three nodes on one machine. docs/reference/packages.md says how to build the image and start them.
 name: kad
 
 x-node: &node

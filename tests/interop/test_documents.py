@@ -1,12 +1,14 @@
 """The commands and links of the documents.
 
 Shell blocks that are marked ```sh run are executed, each document as one bash script in an empty directory. Each line
-of any other shell block must be a command of .ci/run, so that every documented command is tested.
+of any other shell block must be a command of .ci/run, so that every documented command is tested. `cargo test` runs
+the Rust blocks, except for the daemons: each daemon is a copy of an example, which a shell block starts.
 """
 
 import contextlib
 import os
 import re
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -17,13 +19,17 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 
 PAGES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md"))
-WITH_SCRIPTS = ["README.md", *(page for page in PAGES if "```sh run\n" in (ROOT / page).read_text())]
-WITH_COMMANDS = [*WITH_SCRIPTS, "docs/library.md"]
-WITH_LINKS = ["*.md", "docs/**/*.md", "tests/*.md", "tests/sim/*.md"]
+WITH_SCRIPTS = [page for page in PAGES if "```sh run\n" in (ROOT / page).read_text()]
+GUIDES = [f"docs/{name}.md" for name in ("tutorial", "library", "from-libp2p", "operating", "how-it-works")]
+WITH_COMMANDS = sorted({"README.md", *WITH_SCRIPTS, *GUIDES})
+WITH_LINKS = ["*.md", "docs/**/*.md", "kad-*/*.md", "kad-node/*/*.md", "tests/*.md", "tests/sim/*.md"]
 
 # tests/netns/test_members.py runs the blocks that are marked with a machine of docs/apps/members.md, or `source`;
 # tests/packages/test_service.py runs them with `package`.
-MARKS = ["run", "server", "home", "office", "survivor", "source", "package"]
+MARKS = ["run", "project", "server", "home", "office", "survivor", "source", "package"]
+
+# Cargo needs the real home directory, which the fixtures hide.
+HOME = str(Path.home())
 
 TIMEOUT_SECONDS = 300
 
@@ -36,6 +42,11 @@ trap 'echo "this command failed: $BASH_COMMAND" >&2' ERR
 def shell_blocks(name: str) -> Iterator[tuple[str, str]]:
     """The mark and the content of each shell block."""
     yield from re.findall(r"^```sh *(\w*)\n(.*?)^```$", (ROOT / name).read_text(), re.MULTILINE | re.DOTALL)
+
+
+def code_blocks(name: str) -> list[tuple[str, str]]:
+    """The info string, such as `rust,no_run`, and the content of each fenced block."""
+    return re.findall(r"^```([^\n]*)\n(.*?)^```$", (ROOT / name).read_text(), re.MULTILINE | re.DOTALL)
 
 
 def anchors(document: Path) -> set[str]:
@@ -66,6 +77,41 @@ def test_ci_runs_the_commands_of_other_shell_blocks() -> None:
         if mark not in MARKS and (command := line.split("#")[0].strip()) not in script
     ]
     assert not missing, "\n".join(missing)
+
+
+@pytest.mark.parametrize("name", ["README.md", *GUIDES])
+def test_each_rust_block_is_a_doctest_or_an_example_that_the_page_starts(name: str) -> None:
+    doctests = (ROOT / "kad-node/src/lib.rs").read_text()
+    examples = {
+        re.sub(r"^//!.*\n|pub\(crate\) ", "", path.read_text(), flags=re.MULTILINE).lstrip(): path.stem
+        for path in ROOT.glob("kad-node/examples/*.rs")
+    }
+    script = "".join(body for mark, body in shell_blocks(name) if mark == "run")
+
+    for info, body in code_blocks(name):
+        if info == "rust":
+            assert f'include_str!("../../{name}")' in doctests
+        elif info.startswith("rust"):
+            assert body in examples, f"this block is not run, and differs from every example:\n{body}"
+            assert f"{examples[body]} run " in script
+
+
+def test_the_project_of_the_tutorial_resolves_to_the_dht_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Building the project would compile every dependency again, so its listings run as doctests instead."""
+    monkeypatch.setenv("HOME", HOME)
+    blocks = dict(code_blocks("docs/tutorial.md"))
+    (tmp_path / "nautilus-kad").symlink_to(ROOT)
+    subprocess.run(["bash", "-c", PROLOGUE + blocks["sh project"]], cwd=tmp_path, check=True)
+
+    project = tmp_path / "poll"
+    manifest = project / "Cargo.toml"
+    manifest.write_text(manifest.read_text().replace("[dependencies]\n", blocks["toml"]))
+    shutil.copy(ROOT / "Cargo.lock", project)
+
+    tree = subprocess.check_output(["cargo", "tree", "--offline", "--prefix", "none"], cwd=project, text=True)
+    packages = {line.split()[0] for line in tree.splitlines()}
+    assert "kad-dht" in packages
+    assert not packages & {"kad-apps", "axum", "clap"}
 
 
 @pytest.mark.usefixtures("kad_node")
