@@ -1,155 +1,153 @@
-//! Kademlia as a sans-IO state machine: no clock, socket, thread, disk or entropy.
+//! The Kademlia DHT as a sans-IO state machine.
 //!
-//! [`Kademlia`] is one node of the DHT. It is a function from an [`Input`] to [`Output`]s, with one
-//! timer. The caller, the *driver*, owns the socket, the store and the clock; the same inputs give
-//! the same outputs. So the same code runs over QUIC, and with a hundred thousand nodes in one
-//! simulation. No input can fail: an invalid message of a peer increments a counter in [`Stats`].
+//! This crate contains the protocol logic: the routing table, iterative lookups, quorum reads and
+//! writes, replication and repair. It is `no_std` (with `alloc`) and performs no I/O. Your code,
+//! the *driver*, owns the socket, the store and the clock. The same seed and inputs always produce
+//! the same outputs, so the code that runs over QUIC also runs in a deterministic simulation.
 //!
-//! A node keeps a table of contacts that have answered it: many near its own id, few far away. A
-//! **lookup** asks the closest known contacts for closer ones until the k closest have answered.
-//! **Reading** is a lookup that asks for the value and stops when it has it. **Writing** is a
-//! lookup that sends STORE to the k closest it finds. If a response is late, the lookup asks
-//! another contact as well; a contact that misses two PINGs leaves the table. When it joins, and
-//! then once an hour, a node compares hashes of its records with its neighbours and fetches the
-//! difference. It stores its leased records again once a day, or after half of their TTL if that
-//! is sooner.
-//!
-//! [`Command::Put`] and [`Command::Get`] run all steps of a write and of a read, up to the
-//! [`quorum`]. The driver only carries messages, proves the ids of peers, and calls a store:
-//! `examples/tcp.rs` is a complete driver over TCP. For a medium that carries datagrams,
-//! [`endpoint`] has a ready driver (feature `wire`).
+//! Use this crate to run a DHT on your own runtime, without a runtime, or in a simulator. If you
+//! want a complete node on tokio, use `kad-node` instead.
 //!
 //! # Example
 //!
-//! Two nodes in one process, over a link with a delay of 1 ms:
+//! Alice pings Bob. We play the driver for both nodes, and carry the messages by hand:
 //!
 //! ```
-//! use std::collections::VecDeque;
 //! use std::sync::Arc;
 //!
 //! use kad_core::{
-//!     Command, Config, Contact, Duration, Event, Input, Instant, Kademlia, Keypair, Now, Outbox,
-//!     Output, ReplyId, StoreReply, UnixTime, outcome,
+//!     Command, Config, Contact, Event, Input, Instant, Kademlia, Keypair, Now, Outbox, Output,
+//!     ReplyId, UnixTime,
 //! };
 //!
+//! // The driver supplies the time, a random seed and the address type (here, `u32`).
+//! let now = Now { monotonic: Instant::ZERO, unix: UnixTime::from_secs(1_800_000_000) };
 //! let config = Arc::new(Config::default());
-//! let mut now = Now { monotonic: Instant::ZERO, unix: UnixTime::from_secs(1_800_000_000) };
-//! let ids = [1, 2].map(|secret| Keypair::from_secret(&[secret; 32]).node_id());
-//! // The address of a node is its index in this array.
-//! let mut nodes = ids.map(|id| Kademlia::<u32>::new(id, Arc::clone(&config), 7, now));
-//! let contact = |node: u32| Contact::new(ids[node as usize], node);
-//!
-//! let mut outbox = Outbox::new();
-//! let mut link = VecDeque::new();
-//! let mut requests = Vec::new(); // The sender and the id of each request; its index is the reply id.
-//! let mut node = 0;
-//! let mut deadlines = [now.monotonic; 2];
-//! nodes[0].query(now, Command::Bootstrap { contacts: vec![contact(1)] }, &mut outbox);
-//! let result = 'run: loop {
-//!     while let Some(output) = outbox.pop() {
-//!         match output {
-//!             Output::Request { id, to, request } => {
-//!                 requests.push((node, id));
-//!                 let from = contact(node);
-//!                 let reply_to = ReplyId(requests.len() as u64 - 1);
-//!                 let input = Input::Request { from, client_mode: false, reply_to, request };
-//!                 link.push_back((to.address, input));
-//!             }
-//!             Output::Response { reply_to, response } => {
-//!                 let (sender, id) = requests[reply_to.0 as usize];
-//!                 link.push_back((sender, Input::Response { id, response, rtt: None }));
-//!             }
-//!             Output::Store { id, .. } => link.push_back((node, Input::Store { id, reply: StoreReply::Failed })),
-//!             Output::Deadline(at) => deadlines[node as usize] = at,
-//!             Output::Event(Event::Bootstrapped(finished)) => break 'run finished.result,
-//!             Output::Event(_) | Output::Cancel { .. } => {}
-//!         }
-//!     }
-//!     now.monotonic = now.monotonic + Duration::from_millis(1);
-//!     let (to, input) = link.pop_front().unwrap_or_else(|| {
-//!         // No message is in transit: advance to the earlier deadline.
-//!         let node = u32::from(deadlines[1] < deadlines[0]);
-//!         now.monotonic = now.monotonic.max(deadlines[node as usize]);
-//!         (node, Input::Timeout)
-//!     });
-//!     node = to;
-//!     nodes[node as usize].handle(now, input, &mut outbox);
+//! let new_node = |seed: u8| {
+//!     let id = Keypair::from_secret(&[seed; 32]).node_id();
+//!     Kademlia::<u32>::new(id, Arc::clone(&config), seed.into(), now)
 //! };
-//! assert_eq!(result, Ok(outcome::Bootstrapped { contacts: 1 }));
-//! assert!(nodes[0].table().get(ids[1]).is_some());
+//! let mut alice = new_node(1);
+//! let mut bob = new_node(2);
+//!
+//! // Alice starts a query. She sends nothing herself, but leaves a request in the outbox.
+//! let mut outbox = Outbox::new();
+//! let contact = Contact::new(bob.local_id(), 2);
+//! alice.query(now, Command::Ping { contact }, &mut outbox);
+//! let Some(Output::Request { id, request, .. }) = outbox.pop() else { panic!("no request") };
+//! assert!(matches!(outbox.pop(), Some(Output::Deadline(_))));
+//!
+//! // Deliver the request to Bob, and pick up his response.
+//! let mut bobs_outbox = Outbox::new();
+//! let from = Contact::new(alice.local_id(), 1);
+//! let input = Input::Request { from, client_mode: false, reply_to: ReplyId(0), request };
+//! bob.handle(now, input, &mut bobs_outbox);
+//! while let Some(output) = bobs_outbox.pop() {
+//!     if let Output::Response { response, .. } = output {
+//!         alice.handle(now, Input::Response { id, response, rtt: None }, &mut outbox);
+//!     }
+//! }
+//!
+//! // The query ends with an event, and Bob is now in Alice's routing table.
+//! let mut outputs = std::iter::from_fn(|| outbox.pop());
+//! assert!(outputs.any(|output| matches!(output, Output::Event(Event::Pong(_)))));
+//! assert!(alice.table().get(bob.local_id()).is_some());
 //! ```
+//!
+//! A real driver does this in a loop: it waits for a message or for the deadline, calls
+//! [`Kademlia::handle`], and carries out every output. [`Command::Put`] and [`Command::Get`] need
+//! no extra logic, because the state machine runs the lookup and counts the [`quorum`] itself.
+//! `examples/tcp.rs` is a complete driver over TCP. If your medium carries datagrams, [`endpoint`]
+//! already does most of a driver's work.
+//!
+//! # Main types
+//!
+//! - [`Keypair`] is a node's identity, and its [`NodeId`] is a hash of the public key. A
+//!   [`Contact`] is an id together with an [`Address`].
+//! - [`Config`] holds the settings, such as the bucket size *k* and the lookup parallelism.
+//! - [`Kademlia`] is the state machine of one node. Each input comes with the current time, a
+//!   [`Now`].
+//! - [`Command`] starts a query, for example a bootstrap, a put or a get.
+//! - [`Output`] asks the driver to do something. Outputs are collected in an [`Outbox`].
+//! - [`Input`] reports what has happened: a message, a timeout or a reply from the store.
+//! - [`StoreOp`] and [`StoreReply`] are the interface to the store. `kad-store` can execute these
+//!   operations for you.
+//! - [`Event`] delivers the result of a query, or reports a change in the node's state.
+//! - [`Record`] is a verified record. Implement [`RecordType`] to define your own kind of record.
+//!
+//! # Features
+//!
+//! No feature is enabled by default.
+//!
+//! - `wire`: the message codec in [`wire`], and [`endpoint`].
+//! - `mainline`: a sans-IO client for BitTorrent's Mainline DHT. Implies `wire`.
+//! - `std`: `Now::system`, which reads the operating system's clocks.
+//! - `serde`: `Serialize` and `Deserialize` for ids, keys, contacts, unverified records and
+//!   [protocol messages](protocol).
 //!
 //! # The contract
 //!
-//! 1. Start queries with [`Kademlia::query`], and pass everything else that happens to
-//!    [`Kademlia::handle`]. The monotonic clock must not go back; the wall clock may jump.
+//! A driver must follow these rules. In tests,
+//! [`contract::Checked`](crate::driver::contract::Checked) helps you check yours.
+//!
+//! 1. Start queries with [`Kademlia::query`], and pass everything else to [`Kademlia::handle`]. The
+//!    monotonic clock must never go backwards, but the wall clock may jump.
 //! 2. Carry out the outputs in the [`Outbox`] in order.
-//! 3. Pass [`Input::Timeout`] at the latest [`Output::Deadline`], after the messages that have
-//!    arrived before. The first call outputs the first deadline; an early timeout is harmless.
+//! 3. When the most recent [`Output::Deadline`] is reached, first pass any messages that have
+//!    already arrived, and then [`Input::Timeout`]. The first call outputs the first deadline. An
+//!    early timeout is harmless.
+//! 4. Authenticate peers: verify the sender's id for every request, and check that every response
+//!    comes from the peer that was asked.
+//! 5. Never reuse a [`ReplyId`].
 //!
-//! Each of these has exactly one answer:
+//! Every request, store operation and query gets exactly one answer:
 //!
-//! | from | answer |
+//! | this | is answered by |
 //! |---|---|
 //! | [`Output::Request`] | [`Input::Response`] or [`Input::Failure`], unless [`Output::Cancel`] comes first |
 //! | [`Output::Store`] | [`Input::Store`] |
 //! | [`Input::Request`] | [`Output::Response`], immediately or after an [`Input::Store`] |
-//! | [`Kademlia::query`] | the [`Event`] that the [`Command`] names, unless [`Input::Cancel`] comes first |
+//! | [`Kademlia::query`] | the [`Event`] documented for the [`Command`], unless [`Input::Cancel`] comes first |
 //!
-//! Late and repeated responses have no effect. The core has a timeout for each request, so a
-//! transport needs none. The transport checks that a response comes from the peer that was asked,
-//! and proves the id of the sender of each request.
-//! [`contract::Checked`](crate::driver::contract::Checked) checks a driver in tests.
+//! The state machine times out requests itself, so a transport needs no timeout. Late and duplicate
+//! responses are ignored. Handling an input never fails: invalid messages from peers are counted in
+//! [`Stats`].
 //!
 //! # Bounds
 //!
-//! Everything that grows has a limit. Fixed limits are documented at their constants. The
+//! Every collection has a size limit. Fixed limits are documented on their constants, and
 //! [`Config`] sets the rest:
 //!
-//! | what | limit | when reached |
+//! | what | limit | at the limit |
 //! |---|---|---|
-//! | contacts of a bucket, and their replacements | [`TableConfig`](crate::routing::table::TableConfig) | the new contact becomes a replacement, and the oldest is pinged; the oldest replacement is dropped |
-//! | contacts of a subnet | [`SubnetLimits`](crate::routing::table::SubnetLimits) | they get [only free slots](crate::routing::table::RoutingTable::surplus) |
-//! | queries of the application | [`Config::max_queries`] | [`QueryError::TooMany`] |
-//! | queries, with read repairs and writes that continue in the background | twice [`Config::max_queries`] | the repair is skipped, the write is cancelled |
-//! | requests of a lookup in flight | [`Config::alpha`] a path; k near the target and when no response brings progress | the others wait |
-//! | requests of peers that wait for the store | [`Tuning::max_pending_requests`](driver::Tuning::max_pending_requests) | [`Rejection::Busy`](protocol::Rejection::Busy) |
-//! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_interval`](driver::Tuning::rewrite_interval) | [`Verdict::RateLimited`] |
-//!
-//! # Reading the source
-//!
-//! | module | content |
-//! |---|---|
-//! | `kademlia` | the state machine; begin here |
-//! | [`routing`] | ids, the XOR distance and the k-buckets |
-//! | `lookup`, `query` | the iterative lookup; the reads, writes and joins that use it |
-//! | [`operation`], [`quorum`] | the steps of a put and a get; when they succeed |
-//! | [`record`] | the kinds of record, and their verification |
-//! | [`replication`] | the replica set of a key, republishing and repair |
-//! | [`protocol`], [`wire`] | the messages, and their encoding |
-//! | [`limits`] | bans, quotas and rate limits |
-//! | [`driver`] | inputs, outputs and settings |
-//!
-//! Paths such as `docs/reference/protocol.md` name documents in the source repository of Nautilus
-//! KAD, the project of this crate.
+//! | contacts per bucket, and its replacement cache | [`TableConfig`](crate::routing::table::TableConfig) | a new contact waits in the cache, and the oldest contact may be pinged; a full cache drops its oldest entry |
+//! | contacts per subnet | [`SubnetLimits`](crate::routing::table::SubnetLimits) | additional contacts [only fill unused space](crate::routing::table::RoutingTable::surplus) |
+//! | application queries | [`Config::max_queries`] | [`QueryError::TooMany`] |
+//! | queries, including read repairs and background writes | twice [`Config::max_queries`] | the read repair is skipped, or the background write is cancelled |
+//! | in-flight requests per lookup | [`Config::alpha`] per path; *k* near the target or when the lookup stalls | additional requests wait |
+//! | incoming requests waiting for the store | [`Tuning::max_pending_requests`](driver::Tuning::max_pending_requests) | [`Rejection::Busy`](protocol::Rejection::Busy) |
+//! | writes to one record by peers | one per [`Tuning::rewrite_interval`](driver::Tuning::rewrite_interval), with a burst of 16 | [`Verdict::RateLimited`] |
 //!
 //! # Terms
 //!
-//! | term | meaning |
-//! |---|---|
-//! | holder | a node that stores a replica of a record; [`replication::sort_holders`] says which nodes should |
-//! | [slot](record::Slot) | key, kind and subkey of a record; a store keeps one version per slot |
-//! | [verdict](Verdict) | the result of storing one record at one node: an acknowledgement, or the reason of a refusal |
-//! | lease | a record that this node republishes; it never expires there |
-//! | due time | when a stored record is republished if it is an own one, or else checked against its holders |
-//! | [source](limits::Source) | the subnet of the peer that sent a record; quotas count by source |
-//! | [mark](record::RawRecord::mark) | a 96-bit hash of one version of a record, by which holders compare their stores |
+//! The API uses a few terms that are not in the Kademlia paper:
 //!
-//! # Features
+//! - A *holder* is a node that stores a replica of a record. [`replication::sort_holders`] ranks
+//!   the candidates.
+//! - A [*slot*](record::Slot) is a record's key, kind and subkey. A store keeps one version per
+//!   slot.
+//! - A [*verdict*](Verdict) is one node's answer to a write: an acknowledgement, or the reason for
+//!   a refusal.
+//! - A *lease* is a record that this node republishes, and so never expires from its own store. The
+//!   *due time* says when to republish it next.
+//! - A record's [*source*](limits::Source) is the subnet of the peer that sent it. Quotas are
+//!   counted per source.
+//! - A [*mark*](record::RawRecord::mark) is a 96-bit hash of one version of a record. Holders use
+//!   marks to compare their stores.
 //!
-//! `wire`: [`endpoint`] and the codec. `mainline`: a client of BitTorrent's DHT around the same
-//! state machine. `std`: `Now::system`. `serde`: `Serialize` and `Deserialize` for ids, keys,
-//! contacts, unverified records and the [messages between nodes](protocol).
+//! This crate is part of Nautilus KAD. Paths such as `docs/reference/protocol.md` refer to the
+//! project's source repository. To read the implementation, start with
+//! `docs/design/architecture.md`.
 #![no_std]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

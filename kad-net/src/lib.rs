@@ -1,28 +1,74 @@
-//! Carries Kademlia requests between nodes.
+//! Transports for a Kademlia DHT: QUIC with NAT traversal, an in-memory network for tests, and a
+//! trait for writing your own.
 //!
-//! ```text
-//!   kad-core's Request ──wire──► frame ──transport──► frame ──wire──► verified Request
+//! A transport carries opaque frames between nodes, and proves which node is at the other end. Use
+//! this crate if you are writing a transport. Applications should depend on `kad-node`, which sets
+//! up QUIC for them.
+//!
+//! # Example
+//!
+//! Alice sends Bob a request over the in-memory network. The QUIC transport implements the same
+//! trait, so only the setup would differ.
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use kad_core::NodeId;
+//! use kad_net::memory::{Conditions, Network};
+//! use kad_net::{Reply, Transport};
+//!
+//! let seed = 7;
+//! let network = Network::new(seed, Conditions::default());
+//! let alice = network.join(NodeId::from_bytes([1; 32]), "10.0.0.1:4000".parse()?);
+//! let bob = network.join(NodeId::from_bytes([2; 32]), "10.0.0.2:4000".parse()?);
+//! let alices_id = alice.local().id;
+//! let bobs_contact = bob.local();
+//!
+//! // Each incoming request has an authenticated sender, a frame and a reply handle.
+//! tokio::spawn(async move {
+//!     while let Some(inbound) = bob.accept().await {
+//!         assert_eq!(inbound.from.id, alices_id);
+//!         inbound.reply.send("pong".into()).await;
+//!     }
+//! });
+//!
+//! let answer = alice.request(&bobs_contact, "ping".into()).await?;
+//! assert_eq!(answer.frame, "pong");
+//! # Ok(())
+//! # }
 //! ```
 //!
-//! - [`transport`] is the interface: a [`Transport`] moves opaque frames between nodes and
-//!   authenticates the nodes.
-//! - [`wire`] turns messages into frames and back, and verifies every record on the way in.
-//! - [`memory`] is a transport inside one process, `quic` (on by default) one over the internet.
-//! - [`access_link`] models the rate, delay and queue of a node's link to the internet, for the
-//!   memory transport and the simulator.
-//! - [`admission`] decides which peers a node talks to, on any transport: metadata, the rule of
-//!   the application, and bans.
-//! - [`nat`] has the sans-IO state machines for NAT traversal; the module `peer` runs them
-//!   over QUIC.
-//! - [`semaphore`] shares a limited number of permits fairly between subnets.
-//! - [`conformance`] tests any implementation of [`Transport`].
+//! A request is addressed to a contact, which is a node id and an address. The request fails if the
+//! node at that address has a different id. In a real node, the frames are Kademlia messages
+//! encoded by [`wire::Codec`].
 //!
-//! `kad-core` chooses which peers to ask, how long to wait and what to store. This crate retries
-//! only a request on a dead pooled connection, and has no request timeout. Without default features
-//! it has all modules except QUIC.
+//! Requests have no timeout, because `kad-core` decides how long to wait and which peer to try
+//! next. To cancel a request, drop its future. A transport retries only when a pooled connection
+//! turns out to be dead.
 //!
-//! `docs/reference/protocol.md` describes the wire format. Such paths name files in the source
-//! repository of Nautilus KAD, the project of this crate.
+//! # Main types
+//!
+//! - [`Transport`] is the trait to implement. Its documentation lists the requirements.
+//! - [`WireAddress`] is a transport's address type. `SocketAddr` implements it.
+//! - [`Answer`] is the response to an outgoing request. If the request fails, its
+//!   [`TransportError`] classifies the cause as a [`Failure`].
+//! - [`Inbound`] is an incoming request, which you answer through its [`Reply`].
+//! - [`conformance::run`] tests your transport against the requirements.
+//! - [`memory::Network`] simulates latency, loss and partitions, and [`access_link`] adds bandwidth
+//!   limits.
+//! - [`quic::QuicTransport`] is the production transport. It also runs the NAT traversal state
+//!   machines in [`nat`]. Implement [`quic::DatagramSocket`] to run QUIC over something other than
+//!   UDP.
+//! - [`wire::Codec`] converts between messages and frames, and verifies every record it decodes.
+//! - [`admission::Gated`] wraps any transport to enforce bans and the application's
+//!   [`PeerRule`](admission::PeerRule).
+//!
+//! # Features
+//!
+//! - `quic` (default): the [`quic`] module, built on quinn and rustls. Without this feature, the
+//!   crate opens no sockets.
+//!
+//! This crate is part of Nautilus KAD. Paths such as `docs/reference/protocol.md` refer to the
+//! project's source repository.
 #![forbid(unsafe_code)]
 
 pub mod access_link;

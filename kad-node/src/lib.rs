@@ -1,101 +1,104 @@
-//! A complete Kademlia node: a library to embed, and the `kad-node` CLI.
+//! A Kademlia distributed hash table (DHT) for tokio applications.
 //!
-//! [`Node::builder`] configures a node and starts it; a [`Node`] is the handle that an application
-//! uses. By default it uses QUIC, and stores its records in redb, or in memory if it has no data
-//! directory. Another database ([`Builder::store`]) or another transport ([`Builder::spawn_with`])
-//! can replace them.
+//! Nodes connect over QUIC, authenticate each other by public key, and replicate each record to the
+//! nodes closest to its key. You run your own network, and two nodes are enough to start. This is
+//! the only Nautilus KAD crate that an application needs. It also contains the `kad-node` daemon
+//! and CLI.
 //!
-//! Applications depend on this crate alone, which re-exports the types of the others that its
-//! functions use, and those crates as a whole: a [`Backend`](local_store::Backend) is written with
-//! [`kad_store`], and a [`Transport`](net::Transport) with [`kad_net`].
+//! # Example
 //!
-//! Paths such as `docs/reference/security.md` name documents in the source repository of Nautilus
-//! KAD, the project of this crate.
+//! Start two nodes, write through one, and read through the other:
 //!
 //! ```
-//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # use kad_node::{Checked, Keypair, RecordType, RecordTypeId, UnixTime};
-//! # struct Cell;
-//! # impl RecordType for Cell {
-//! #     const ID: RecordTypeId = RecordTypeId::new(16);
-//! #     fn check(&self, _: &[u8], _: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
-//! #         Ok(Checked::until(now + MINUTE))
-//! #     }
-//! # }
-//! # let keypair = Keypair::from_secret(&[7; 32]);
-//! use std::time::Duration;
+//! use kad_node::Node;
 //!
-//! use kad_node::{Node, topic_key};
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     // Alice starts a network, and Bob joins it with Alice as his bootstrap node.
+//!     let builder = Node::builder().listen("127.0.0.1:0".parse()?);
+//!     let alice = builder.clone().spawn().await?;
+//!     let bob = builder.bootstrap(alice.local()).spawn().await?;
+//!     bob.joined().await?;
 //!
-//! const MINUTE: Duration = Duration::from_secs(60);
+//!     // Any node may write a key-value pair, and the last write wins.
+//!     bob.put("city", "Paris").await?;
+//!     let pair = alice.get("city").await?.ok_or("not found")?;
+//!     assert_eq!(pair.value, "Paris");
+//!     assert_eq!(pair.writer, bob.id());
 //!
-//! let builder = Node::builder().listen("127.0.0.1:0".parse()?).record_type(Cell);
-//! let first = builder.clone().spawn().await?;
-//! let second = builder.bootstrap(first.local()).spawn().await?;
-//! second.joined().await?;
+//!     // An immutable value is content-addressed: its key is a hash of its bytes.
+//!     let hour = std::time::Duration::from_secs(3600);
+//!     let stored = bob.immutable().put("forty-two").ttl(hour).await?;
+//!     let value = alice.immutable().get(stored.key).await?.ok_or("not found")?;
+//!     assert_eq!(value.bytes, "forty-two");
 //!
-//! // Any node may write a key-value pair. The last write wins, and readers learn its writer.
-//! second.put("city", "Paris").await?;
-//! let pair = first.get("city").await?.ok_or("not found")?;
-//! assert_eq!(pair.value, "Paris");
-//! assert_eq!(pair.writer, second.id());
-//!
-//! // An operation is a future that owns its data. An option has one name on every kind.
-//! tokio::spawn(second.put("lock", "x").ttl(MINUTE)).await??;
-//!
-//! // An immutable value is content-addressed, so readers can verify it.
-//! let stored = second.immutable().put("forty-two").await?;
-//! let value = first.immutable().get(stored.key).await?.ok_or("not found")?;
-//! assert_eq!(value.bytes, "forty-two");
-//!
-//! // Only its owner can change a signed record.
-//! second.signed().put("profile", "Ada").owner(&keypair).await?;
-//! let profile = first.signed().get(keypair.node_id(), "profile").await?.ok_or("not found")?;
-//! assert_eq!(profile.value, "Ada");
-//!
-//! // Many nodes can provide one key.
-//! let topic = topic_key("printers");
-//! second.providers().announce(topic).republish().await?;
-//! assert_eq!(first.providers().get(topic).await?[0].id, second.id());
-//!
-//! // `Cell` is a `RecordType` of the application, with its own rules.
-//! second.records::<Cell>().put("7/3", "sample").await?;
-//! assert_eq!(first.records::<Cell>().get("7/3").quorum(1).await?.len(), 1);
-//!
-//! // Routing works without records too.
-//! second.ping(first.local().clone()).await?;
-//! second.find_node(first.id()).await?;
-//! second.closest(topic).await?;
-//! second.diagnostics().trace(topic).await?;
-//!
-//! second.shutdown().await?;
-//! first.shutdown().await?;
-//! # Ok(())
-//! # }
+//!     bob.shutdown().await?;
+//!     alice.shutdown().await?;
+//!     Ok(())
+//! }
 //! ```
+//!
+//! Each node runs in background tasks, so there is no event loop for you to poll. A put returns
+//! once a quorum of nodes has stored the record. To set an option such as the TTL, call its method
+//! before you await the operation.
+//!
+//! These two nodes keep their records in memory. Give a node a directory with [`Builder::data`],
+//! and its identity and records survive a restart.
+//!
+//! # Main types
+//!
+//! - [`Builder`] configures and starts a node. [`Peer`] names a bootstrap node.
+//! - [`Node`] is a cloneable handle to the running node. [`Node::put`] and [`Node::get`] write and
+//!   read key-value [`Pair`]s.
+//! - [`Put`] and [`Get`] are operations that you configure and then await. They own their data, so
+//!   you can also spawn them. A [`Watch`] follows the changes to a key.
+//! - [`NodeError`] says why an operation failed.
+//! - [`Node::immutable`], [`Node::signed`] and [`Node::providers`] give access to the other kinds
+//!   of record: content-addressed values, records that only their owner can change, and lists of
+//!   the nodes that provide a key.
+//! - [`RecordType`] defines your own kind of record, which you use through [`Node::records`]. A
+//!   [`Validator`] can reject records based on your application's state.
+//! - [`PeerRule`](peers::PeerRule) decides which peers to admit.
+//! - [`Node::call`] sends a custom request to a peer, and [`Node::connect`] opens a connection for
+//!   streams and datagrams.
+//! - [`Diagnostics`](diagnostics::Diagnostics) reports counters, health and lookup traces.
+//! - [`Backend`](local_store::Backend) replaces the database (see [`Builder::store`]), and
+//!   [`Transport`](net::Transport) replaces QUIC (see [`Builder::spawn_with`]). Their crates,
+//!   [`kad_store`] and [`kad_net`], are re-exported here.
 //!
 //! # Features
-//! Without the default features, this crate is the DHT alone: it re-exports `kad-dht`.
 //!
-//! | feature | adds |
-//! |---|---|
-//! | `testing` | the module `testing`: whole nodes in a deterministic simulation, for the tests of an application |
-//! | `mdns`, `port-mapping`, `mainline` | peers from the local network; a port at the router; peers from BitTorrent's DHT |
-//! | `postgres`, `s3` | stores in PostgreSQL, and large records in object storage |
-//! | `apps` | `Apps` and `AppNode`, with the modules `files`, `members` and `services` |
-//! | `api`, `cli` | the HTTP API and the CLI, with the applications |
+//! Set `default-features = false` if you only need the DHT library. These features are enabled by
+//! default:
 //!
-//! `docs/design/architecture.md` describes the design, and `docs/reference/defaults.md` lists the
-//! limits that users can run into.
+//! - `mdns`: peer discovery on the local network.
+//! - `port-mapping`: port forwarding through PCP, NAT-PMP or UPnP.
+//! - `mainline`: peer discovery through BitTorrent's Mainline DHT, if you turn it on at run time.
+//! - `apps`: `Apps`, `AppNode`, and the `files`, `members` and `services` modules.
+//! - `api`: the HTTP API, the gateway and metrics. Implies `apps`, and requires Unix.
+//! - `cli`: the binary, and `cli::Daemon` for building a custom daemon. Implies `api` and
+//!   `mainline`.
+//!
+//! These features are opt-in:
+//!
+//! - `testing`: the `testing` module, for deterministic simulation testing of your application.
+//! - `postgres`: a storage backend for PostgreSQL.
+//! - `s3`: S3-compatible object storage for large records. Implies `postgres`.
 //!
 //! # Guarantees
-//! - The protocol is decided by `kad-core`: which peers to ask, how long to wait, what to store.
-//! - A slow disk or an unresponsive peer delays only the requests that need it.
-//! - Every channel and queue is bounded, and defines what happens when it is full.
-//! - A record is acknowledged only after it has been flushed to disk.
-//! - If a task of the node panics or ends, the node [stops](Node::stopped) and
-//!   [says why](Node::failure).
-//! - Only a node with the signing key can give a signed record a new TTL.
+//!
+//! - A node acknowledges a record only after committing it to its store.
+//! - A slow disk or an unresponsive peer delays only the requests that depend on it.
+//! - Every channel and queue is bounded, and has a defined behaviour when it is full.
+//! - If one of the node's long-running tasks panics or exits, the node [stops](Node::stopped) and
+//!   [reports the cause](Node::failure).
+//! - Extending the TTL of a signed record requires its signing key.
+//!
+//! # Learning more
+//!
+//! Paths that start with `docs/` refer to the Nautilus KAD source repository. Begin with
+//! `docs/tutorial.md` and `docs/library.md`. Defaults and limits are listed in
+//! `docs/reference/defaults.md`.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "api")]

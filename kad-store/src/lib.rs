@@ -1,38 +1,19 @@
-//! The records that a Kademlia node holds for itself and for others.
+//! The record store of a Kademlia node.
 //!
-//! A store maps a [`Slot`](kad_core::record::Slot) (key, kind and provider) to one
-//! [`StoredRecord`]: the bytes of the record, its expiry, when it is due for republishing, and
-//! whether this node publishes it. Of two records for a slot, [`kad_core::record::put_status`]
-//! chooses the one to keep, so all nodes agree whatever their database.
-//! [`kad_core`](kad_core#terms) defines the terms *verdict*, *own*, *due*, *source* and *mark*.
-//!
-//! ```text
-//! put, remove, expire ──► Store: versions, limits, expiry ────flush──► Backend::commit
-//!           get, scan ──► Reader: checks for damage ─────────────────► Backend::get, range
-//!                                                                      MemoryBackend, RedbBackend, yours
-//! ```
-//!
-//! - [`Store`] is the only writer. A [`Reader`] is cheap to clone and reads the last flush from any
-//!   thread.
-//! - A [`Backend`] is a database: four methods on ordered bytes, without any knowledge of records.
-//! - [`conformance`] tests a backend, also after unclean stops.
-//! - [`Store::claim`], [`Deadlines`] and [`Identity`] protect a store from a second node, a hanging
-//!   database and the tables of another node. [`copy()`] moves a store to another backend.
-//!
-//! The store has no wall clock and no background tasks: the caller passes the time with
-//! [`Store::set_time`], and calls [`Store::expire`] to delete expired records, [`Store::scrub`] to
-//! find damaged records, and [`Store::maintain`] for the background work of the backend. A store
-//! never deletes a record before it expires.
-//!
-//! The store does not verify signatures: a put takes a verified [`Record`](kad_core::Record), and a
-//! read returns a [`RawRecord`](kad_core::record::RawRecord) that the caller verifies again,
-//! because disks fail.
+//! This crate implements versioning, expiry, size limits and quotas on top of an ordered key-value
+//! database, the [`Backend`]. Use it to write a custom storage backend, or to add a store to your
+//! own driver for `kad-core`. Applications should depend on `kad-node`, which manages a store for
+//! them.
 //!
 //! # Example
+//!
+//! Write a record, commit it, and read it back:
+//!
 //! ```
 //! use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
-//! use kad_store::{Limits, Put, Scan, Store};
+//! use kad_store::{Limits, Put, Store};
 //!
+//! // Create a content-addressed record that expires in an hour.
 //! let now = UnixTime::from_secs(1_800_000_000);
 //! let parameters = Parameters::default();
 //! let rules = Rules::new(NetworkId::new("docs", &parameters), &parameters);
@@ -40,30 +21,61 @@
 //!
 //! let mut store = Store::in_memory(Limits::default());
 //! let reader = store.reader();
-//! let due = now + Duration::from_secs(600);
 //! store.set_time(now);
+//!
+//! // Store it as a lease: a record that this node will republish, here in ten minutes.
+//! let due = now + Duration::from_secs(600);
 //! assert_eq!(store.put(Put::leased(&record, due))?, Verdict::Stored);
-//! assert!(reader.get(&record.slot())?.is_none(), "not flushed yet");
 //!
+//! // Readers see the record only after a flush.
+//! assert!(reader.get(&record.slot())?.is_none());
 //! store.flush()?;
-//! let stored = reader.get(&record.slot())?.ok_or("it was flushed")?;
+//! let stored = reader.get(&record.slot())?.ok_or("not found")?;
 //! assert_eq!(Record::verify(stored.raw, &rules, now)?, record);
-//!
-//! let found = reader.scan(&Scan::all(100).due_by(due))?;
-//! assert_eq!(found.records.len(), 1);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Bounds
-//! [`Limits`] bounds the records of a store, and [`Store::put`] says what happens at each limit.
-//! [`MAX_BATCH_SLOTS`] and [`MAX_BATCH_BYTES`] bound the changes between two flushes,
-//! [`MAX_PAGE_RECORDS`] and [`MAX_PAGE_BYTES`] the page of a scan, and `RedbConfig::cache_bytes`
-//! the page cache of redb.
+//! Writes are buffered until [`Store::flush`], so that many records can share one commit. The store
+//! keeps one record per [`Slot`](kad_core::record::Slot) (key, kind and subkey). When two versions
+//! compete for a slot, [`kad_core::record::put_status`] picks the winner, so all nodes agree
+//! regardless of their backend.
+//!
+//! The store does not verify signatures. A put takes an already verified
+//! [`Record`](kad_core::Record). A read returns a [`RawRecord`](kad_core::record::RawRecord), which
+//! you should verify again because disks can corrupt data.
+//!
+//! The store has no wall clock or background tasks either. Pass in the time with
+//! [`Store::set_time`], and regularly call [`Store::expire`] to delete expired records,
+//! [`Store::scrub`] to find damaged records, and [`Store::maintain`] to let the backend do its
+//! housekeeping.
+//!
+//! # Main types
+//!
+//! - [`Backend`] is the database. Its four required methods work on plain bytes. Use
+//!   [`MemoryBackend`] or [`RedbBackend`], or write your own backend and test it with
+//!   [`conformance`]. If your database client is asynchronous, implement [`AsyncBackend`].
+//! - [`Limits`] sets the capacity. A full store refuses new records instead of evicting old
+//!   records; [`Store::put`] has the details.
+//! - [`Store`] is the only writer, and [`Put`] describes one write. A flush can commit up to
+//!   [`MAX_BATCH_SLOTS`] slots and [`MAX_BATCH_BYTES`] bytes.
+//! - [`Reader`] returns committed [`StoredRecord`]s. It is cheap to clone and works from any
+//!   thread.
+//! - [`Scan`] lists records one [`Page`] at a time, up to [`MAX_PAGE_RECORDS`] records and
+//!   [`MAX_PAGE_BYTES`] bytes per page.
+//! - [`answer::execute`] runs a store operation on behalf of the `kad-core` state machine.
+//! - [`Store::claim`] keeps a second node from writing to the same database, [`Identity`] records
+//!   which node owns the data, and [`Deadlines`] limits how long a database call may take.
+//! - [`copy()`] copies a store to another backend.
+//!
+//! The terms *verdict*, *lease*, *due time*, *source* and *mark* are defined in
+//! [`kad_core`](kad_core#terms).
 //!
 //! # Features
-//! `redb` (default): the embedded database, `RedbBackend`. `tokio`: `Blocking`, which runs an
-//! [`AsyncBackend`]. `postgres`: the module `postgres`. `s3`: the module `objects`, which keeps
-//! large records in object storage.
+//!
+//! - `redb` (default): [`RedbBackend`], an embedded database.
+//! - `tokio`: `Blocking`, which turns an [`AsyncBackend`] into a [`Backend`].
+//! - `postgres`: the `postgres` module, a backend for PostgreSQL.
+//! - `s3`: the `objects` module, which keeps large records in S3-compatible object storage.
 #![forbid(unsafe_code)]
 
 pub mod answer;

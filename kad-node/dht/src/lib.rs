@@ -1,27 +1,62 @@
-//! The DHT node of Nautilus KAD: [`Node`], its [`Builder`], and deterministic simulation testing.
+//! The DHT node of Nautilus KAD, without the applications, the HTTP API or the CLI.
 //!
-//! Depend on `kad-node`, which re-exports this crate at its root and has the introduction. The
-//! examples here use its paths.
+//! This crate runs the `kad-core` state machine on tokio, and connects it to a transport from
+//! `kad-net` and a store from `kad-store`. Applications should depend on `kad-node`, which
+//! re-exports everything here at its root. That is why the examples import from `kad_node`.
 //!
-//! # Structure
-//! ```text
-//!   Node ──commands──► driver ──► kad_core::Kademlia
-//!                        │  ▲
-//!          a task for each  completions
-//!               request  │  │
-//!                        ▼  │
-//!        kad_net::Transport   the store's writer: one flush for all waiting writes
+//! # Example
+//!
+//! Publish a record that only its owner can change, and read it from another node:
+//!
+//! ```
+//! # use kad_dht as kad_node;
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use kad_node::{Node, identity};
+//!
+//! let builder = Node::builder().listen("127.0.0.1:0".parse()?);
+//! let alice = builder.clone().spawn().await?;
+//! let bob = builder.bootstrap(alice.local()).spawn().await?;
+//! bob.joined().await?;
+//!
+//! let owner = identity::generate()?;
+//! bob.signed().put("profile", "Ada").owner(&owner).await?;
+//!
+//! // Readers find the record by its owner's id and its name.
+//! let profile = alice.signed().get(owner.node_id(), "profile").await?.ok_or("not found")?;
+//! assert_eq!(profile.value, "Ada");
+//!
+//! bob.shutdown().await?;
+//! alice.shutdown().await?;
+//! # Ok(())
+//! # }
 //! ```
 //!
-//! | module | contents |
-//! |---|---|
-//! | `builder` | configures a node, starts its tasks, and supervises them |
-//! | `node` | the handle [`Node`] |
-//! | `connectivity` | joining, server or client mode, peer record, port mapping, mDNS |
-//! | `engine` | the driver of the state machine in `kad-core`, and its handle |
-//! | `storage` | the writer of the store, the [`Validator`], the deny list, the data directory |
-//! | `transport` | any transport as a trait object |
-//! | `environment`, `tasks` | clocks, random numbers and threads; lasting tasks |
+//! [`Builder::spawn`] starts the node's background tasks and returns a handle. Awaiting an
+//! operation sends a command to the task that owns the state machine. The put returns once a quorum
+//! of nodes has stored the record, and the get verifies the owner's signature.
+//!
+//! # Main types
+//!
+//! - [`Builder`] configures and starts a node. [`Peer`] names a bootstrap node.
+//! - [`Node`] is a cloneable handle to the running node. It reads and writes key-value [`Pair`]s,
+//!   and [`operations`] has the handles for the other kinds of record.
+//! - [`Put`] and [`Get`] are operations that you configure and then await. A [`Watch`] follows the
+//!   changes to a key.
+//! - [`NodeError`] says why an operation failed.
+//! - [`RecordType`] and [`Validator`] decide which records to accept, and
+//!   [`PeerRule`](peers::PeerRule) decides which peers to admit.
+//! - [`Diagnostics`](diagnostics::Diagnostics) reports counters, health and lookup traces.
+//!
+//! # Features
+//!
+//! No feature is enabled by default. `kad-node` has features with the same names.
+//!
+//! - `testing`: the `testing` module, which runs whole nodes in a deterministic simulation.
+//! - `mdns`: peer discovery on the local network.
+//! - `port-mapping`: port forwarding through PCP, NAT-PMP or UPnP.
+//! - `mainline`: peer discovery through BitTorrent's Mainline DHT, if you turn it on at run time.
+//!
+//! To read the implementation, start with `docs/design/architecture.md` in the source repository.
 #![forbid(unsafe_code)]
 
 mod builder;
