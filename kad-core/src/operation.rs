@@ -1,8 +1,9 @@
 //! Put and get, for all kinds of record.
 //!
-//! An *operation* is a sequence of queries and of calls of the local store. A driver starts it with
-//! [`Command::Put`](crate::Command::Put) or [`Command::Get`](crate::Command::Get), and receives one
-//! event with its result. [`quorum`](crate::quorum) has the rule for success.
+//! An *operation* is a put or a get: a sequence of network queries and calls to the local store. A
+//! driver starts an operation with [`Command::Put`](crate::Command::Put) or
+//! [`Command::Get`](crate::Command::Get), and receives the result in a single event. The
+//! [`quorum`](crate::quorum) module defines when an operation succeeds.
 //!
 //! ```text
 //!   put:  read ──► sign ──► check ──► send ──► verify ──► end a lease ──► result
@@ -12,10 +13,17 @@
 //!   get:  find ──► compare with the newest version seen ──► result
 //! ```
 //!
-//! The put of a key-value pair skips the read, and a put verifies only if holders object.
+//! A put *reads* the current version, *signs* the next version, lets the driver *check* the record,
+//! and *sends* it to the holders (the nodes responsible for its key). Most puts skip the read,
+//! which is mainly needed to update a signed record or to delete a key-value pair. If a holder
+//! reports a newer version, the put *verifies* the report by reading that version. Where the last
+//! write wins, the put can then *outbid* it, that is, retry with a higher version number. Finally,
+//! the put ends this node's *lease* (its commitment to republish the record) if the lease is no
+//! longer wanted.
 //!
-//! Both first wait until the node has joined. A put also waits for earlier puts of its slot, and
-//! until peers have confirmed the clock by which it signs.
+//! Puts and gets wait until the node has joined the network. A put also waits for earlier puts to
+//! the same *slot* (key, kind and subkey), and compares the local clock with the clocks of peers,
+//! because versions and timestamps are derived from it.
 
 pub(crate) mod draft;
 pub(crate) mod error;
@@ -35,7 +43,7 @@ use crate::limits::write_limits::WriteLimits;
 use crate::query::outcome;
 use crate::{Config, Duration, Now, QueryError, StoreOp, StoreReply};
 
-/// What an operation waits for, or its result.
+/// The outcome of advancing an operation: the next action to perform, or the final result.
 #[derive(Debug)]
 pub(crate) enum Step<T> {
     Do(Action),
@@ -49,8 +57,8 @@ pub(crate) enum Action {
     Send(Write),
     Store(StoreOp),
     Sleep(Duration),
-    /// Pings contacts for their clocks, unless such PINGs are in flight. The reply follows the end
-    /// of the next PING.
+    /// Pings contacts to read their clocks, unless those PINGs are already in flight. The reply
+    /// arrives when the next PING ends.
     ReadClocks,
 }
 
@@ -72,12 +80,13 @@ pub(crate) struct Context<'a> {
     /// The size of the routing table.
     pub(crate) contacts: usize,
     pub(crate) versions: &'a mut VersionCache,
-    /// The rates at which this node has signed versions.
+    /// The rate limiter for this node's own writes.
     pub(crate) limits: &'a mut WriteLimits,
     /// Whether so few contacts answer that a write is likely to miss its quorum.
     pub(crate) lacks_peers: bool,
     /// Whether the local store may lack records, as this node has not finished its first repair.
     pub(crate) is_joining: bool,
-    /// A version that its holders lack, for the state machine to store in the background.
+    /// Set by a get if the holders lack the newest version that this node has seen. The state
+    /// machine then stores that version again in the background.
     pub(crate) restore: Option<crate::Record>,
 }

@@ -1,38 +1,40 @@
 //! The quorum rule for reads and writes of all kinds of record.
 //!
-//! A record has N holders, its replication factor. A write returns after W acknowledgements, and a
-//! read is *confirmed* by R answers. R + W > N, so a confirmed read meets each write that has
-//! returned.
+//! A record is stored on N nodes, its *holders*; N is the replication factor. A write returns after
+//! W acknowledgements, and a read is *confirmed* by R answers. Because R + W > N, a confirmed read
+//! reaches at least one of the W holders that acknowledged a write.
 //!
 //! | storing nodes | N | W | R |
 //! |---|---|---|---|
 //! | up to k | their number | a majority | a majority |
 //! | more than k | k, by default 20 | 15 | 6 |
 //!
-//! A write that cannot get W acknowledgements succeeds with a majority of N, and
-//! [says so](ReplicaCount::is_majority_only).
+//! A write that cannot get W acknowledgements still succeeds with a majority of N, and sets
+//! [`ReplicaCount::is_majority_only`].
 //!
 //! # Which nodes count
 //!
-//! A node that fails or refuses during an operation still counts towards N. A node of a
-//! [cluster](crate::NetworkKind::Cluster) counts until it has left or is forgotten. In other
-//! networks a node counts until it says that it stops, or has left the routing table. Nodes that store
-//! nothing do not count. Nodes that lack the kind of record lower N only if the lookup can reach all
-//! known storing nodes.
+//! A node that fails or refuses during an operation still counts towards N, so failures do not
+//! lower the quorum. In a [cluster](crate::NetworkKind::Cluster), a node counts until it leaves or
+//! is forgotten. In other networks, a node counts until it announces its shutdown or drops out of
+//! the routing table. Nodes that store nothing never count. Nodes that do not support the kind of
+//! record lower N only if the network is small enough for the lookup to reach all known storing
+//! nodes.
 //!
-//! The local store is a quorum only on a node that is *alone*: each of its contacts and bootstrap
-//! nodes stores nothing or has said that it stops, and no storing peer has vanished within the last
-//! hour.
+//! The local store is a quorum by itself only if the node is *alone*: all of its contacts and
+//! bootstrap nodes store nothing or have announced their shutdown, and no storing peer has vanished
+//! within the last hour.
 //!
 //! # One subnet, one vote
 //!
-//! Ids cost nothing in an [open](crate::NetworkKind::Open) network. If the nodes of an operation
-//! are in at least four subnets (IPv4 /24, IPv6 /48), N, W and R count subnets, and the closest
-//! holder of each subnet casts its vote. This node is a subnet of its own. W then grows until
-//! R + W > N + 1, so that the overlap is more than one subnet.
+//! In an [open](crate::NetworkKind::Open) network, an attacker can create any number of node ids.
+//! So if the nodes of an operation span at least four subnets (IPv4 /24, IPv6 /48), N, W and R
+//! count subnets instead of nodes, and the closest holder in each subnet votes for it. The local
+//! node counts as a separate subnet. For mutable records, W is raised until R + W > N + 1, so that
+//! reads and writes overlap in more than one subnet.
 //!
-//! With fewer subnets, each node votes. If nodes then share a subnet, a write waits for up to 15
-//! holders, and a read asks all holders.
+//! With fewer than four subnets, every node votes. If some nodes share a subnet, that subnet might
+//! form a quorum by itself, so a write waits for up to 15 holders and a read asks all holders.
 //!
 //! Quorums are sloppy: the next closest nodes replace absent nodes. So both sides of a partition
 //! may reach a quorum, except in a cluster of at most k nodes.
@@ -46,7 +48,8 @@ pub use self::cause::{Cause, Reason};
 pub use self::count::{ReplicaCount, Shortfall};
 pub(crate) use self::tally::{Tally, Vote, Voters};
 
-/// R in a large network. Fewer answers would let a few faulty holders decide a read.
+/// The minimum R in a large network, unless N is smaller. With fewer answers, a few faulty holders
+/// could decide a read.
 const MIN_READ_QUORUM: usize = 6;
 
 /// The acknowledgements for which a [`Command::Store`](crate::Command::Store) waits.
@@ -68,8 +71,8 @@ impl Wait {
         }
     }
 
-    /// Whether a write has its acknowledgements. The acknowledgements of a blind write take the
-    /// place of a read, so they have to be a read quorum too.
+    /// Whether a write has enough acknowledgements to return. A blind write has skipped reading the
+    /// current version, so its acknowledgements must also form a read quorum.
     pub(crate) fn is_met(self, tally: &Tally, is_blind: bool) -> bool {
         match self {
             Self::Quorum => tally.has_write_quorum(None),

@@ -1,4 +1,8 @@
-//! Replication: keeps each record at the k nodes closest to its key until it expires.
+//! Replication: keeps each record on the k nodes closest to its key until it expires.
+//!
+//! Publishers and holders share this work. The publisher sends a record to its replica set, and can
+//! *republish* it periodically to keep it from expiring. The holders run *repairs*, which restore
+//! the replicas that go missing as nodes come and go.
 //!
 //! | mechanism | when | files |
 //! |---|---|---|
@@ -9,9 +13,11 @@
 //! | census | second half of a repair: this node sends missing replicas of its records; also when it leaves | `census.rs` |
 //! | read repair | a read finds holders of an older version | `query/find_value.rs`, `query/store.rs` |
 //!
-//! Each leased record has a *due time*. It is in the store, so replication continues after a
-//! restart where it was. A *scan* reads the due records, which are then republished.
-//! `Replication` is the schedule of this work, and `kademlia/replication.rs` starts its queries.
+//! A record that this node keeps republishing is *leased*. Each lease has a *due time*, which is
+//! kept in the store so that the schedule survives a restart. A periodic *scan* reads the due
+//! records. They are republished by *region*: a key prefix with so few nodes that one lookup finds
+//! the holders of nearly all its keys. `Replication` holds the timers for this work, and
+//! `kademlia/replication.rs` starts the queries.
 //!
 //! `holders.rs` defines the replica set of a key, `storing_nodes.rs` lists the nodes of a cluster,
 //! and `summary.rs` has the fingerprints by which two holders compare their stores.
@@ -47,12 +53,12 @@ use crate::record::{REPUBLISHED_TTL, Slot};
 use crate::rng::Rng;
 use crate::{Config, Duration, Instant, NetworkKind, Now, UnixTime};
 
-/// Bytes of leased records in flight to the nodes of a region when they are republished: one of the
-/// largest is sent while another is acknowledged.
+/// Limit on the bytes in flight while a region is republished. It lets one full STORE be sent while
+/// another awaits its acknowledgement.
 pub(crate) const MAX_REPUBLISH_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
-/// Bytes in flight in a bulk write, for which the application waits: 100 Mbit/s with round trips of
-/// 80 ms.
+/// Limit on the bytes in flight in a bulk write. The application is waiting, so the limit is high
+/// enough for 100 Mbit/s at a round-trip time of 80 ms.
 pub(crate) const MAX_BULK_BYTES: usize = 1 << 20;
 
 /// Published immutable values of at least this many bytes are offered before they are sent: two
@@ -70,9 +76,11 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(600);
 pub(crate) const URGENT_TTL: Duration = RETRY_DELAY.saturating_mul(2);
 
 impl UnreadValue {
-    /// Whether a store may leave the value unread. A value that is hardly longer than an offer is
-    /// sent immediately, and a value that lives for at most 20 minutes may be republished alone,
-    /// ahead of others.
+    /// Whether a store may return just this metadata for a due value, without reading its bytes.
+    ///
+    /// The bytes are required in two cases. A value that is hardly larger than an offer is sent
+    /// without being offered first. A value that expires within 20 minutes may have to be
+    /// republished on its own, ahead of its region.
     #[must_use]
     pub fn is_allowed(&self, now: UnixTime) -> bool {
         self.length >= REPUBLISH_OFFER_THRESHOLD && self.expiry > now + URGENT_TTL
@@ -93,8 +101,8 @@ pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which the nodes of a small cluster ping each other.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// When records expire, and are scanned and repaired. Each `poll_*` method returns whether its work
-/// is due, and then schedules the next time.
+/// The timers and progress of expiry, republishing and repair. Each `poll_*` method returns whether
+/// its work is due and, if so, schedules the next run.
 #[derive(Debug)]
 pub(crate) struct Replication {
     next_expiry: Instant,
@@ -111,14 +119,15 @@ pub(crate) struct Replication {
     pub(crate) is_scanning: bool,
     /// Whether more records are likely due than the last scan returned.
     pub(crate) more_due: bool,
-    /// Where the next scan continues, so that records which stay due do not keep it from the
-    /// records behind them.
+    /// The slot after which the next scan resumes, so that records that stay due cannot starve the
+    /// records that follow them.
     pub(crate) scan_after: Option<Box<Slot>>,
-    /// Local records that wait for a read of their newer versions. No region is republished
-    /// meanwhile, so they are at most the 1,024 records of each region that was in progress, and
-    /// the records of one census.
+    /// Local records whose newer versions have yet to be read from the network.
+    ///
+    /// The set is bounded because no new region is republished until it is empty. It can hold up to
+    /// 1,024 records from each region that was in progress, plus the records from one census.
     pub(crate) outdated: BTreeSet<Slot>,
-    /// Whether a peer has ever sent records in a repair, or had the same ones.
+    /// Whether any repair has fetched a record, or found a peer with an identical segment.
     pub(crate) has_repaired: bool,
     /// Whether another repair follows the running one.
     pub(crate) is_repair_requested: bool,
@@ -128,7 +137,8 @@ pub(crate) struct Replication {
     pub(crate) has_made_progress: bool,
     /// When the latest repair started.
     pub(crate) repair_started: Instant,
-    /// The time between the starts of the last two repairs, if the first was interrupted.
+    /// The current backoff for interrupted repairs, measured from the start of one repair to the
+    /// start of the next.
     pub(crate) continuation_delay: Duration,
     /// The time of the latest repair that was scheduled for an excluded peer.
     pub(crate) exclusion_repair_at: Option<Instant>,
@@ -204,7 +214,7 @@ impl Replication {
         self.next_expiry = self.next_expiry.min(time);
     }
 
-    /// Starts or ends the heartbeat, as the kind of network has changed.
+    /// Starts or stops the heartbeat after the network kind has changed.
     pub(crate) fn set_network_kind(&mut self, kind: NetworkKind, now: Instant) {
         self.next_heartbeat = first_heartbeat(kind, now);
     }
@@ -224,7 +234,8 @@ impl Replication {
         self.next_census = Instant::ZERO;
     }
 
-    /// Returns when leased records are due next: together, and before the first of them expires.
+    /// Returns the next due time for a batch of leased records. The batch shares one due time,
+    /// which is based on half of its shortest remaining TTL.
     pub(crate) fn schedule_republish(
         &mut self,
         config: &Config,
@@ -233,10 +244,12 @@ impl Replication {
         when: NextRepublish,
         expiries: impl Iterator<Item = UnixTime>,
     ) -> UnixTime {
-        // An expired record waits for its owner, and an early attempt cannot save it.
+        // Ignore records that have already expired. Only their owner can revive them, so
+        // republishing sooner would not help.
         let ttls = expiries.map(|expiry| expiry.secs_since(now.unix));
         let ttl = ttls.filter(|&secs| secs > 0).min();
         let half = ttl.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
+
         let wait = match when {
             NextRepublish::Normal => half.min(config.republish_interval),
             // Without a lower limit, the wait would halve with every attempt as the expiry
@@ -249,8 +262,9 @@ impl Replication {
             NextRepublish::Retry => half.min(RETRY_DELAY),
         };
         let wait = rng.with_jitter(wait.max(MIN_REPUBLISH_DELAY));
+
         if wait <= 2 * scan_interval(config) {
-            // The records may expire before a regular scan finds them.
+            // The records could expire before a regular scan finds them, so add an extra scan.
             let secs = (now.monotonic + wait).as_micros().div_ceil(1_000_000);
             self.early_scans
                 .insert(Instant::ZERO + Duration::from_secs(secs));
@@ -266,7 +280,7 @@ fn first_heartbeat(kind: NetworkKind, now: Instant) -> Instant {
     }
 }
 
-/// Whether `next` has come. It then moves on by `interval`, with jitter.
+/// Returns whether `next` has been reached. If so, resets it to `interval` from now, with jitter.
 fn poll(next: &mut Instant, interval: Duration, rng: &mut Rng, now: Instant) -> bool {
     let is_due = *next <= now;
     if is_due {
@@ -285,14 +299,14 @@ fn expiry_interval(config: &Config) -> Duration {
     config.repair_interval.min(EXPIRY_INTERVAL)
 }
 
-/// The interval of a census in an open network. There, holders differ all the time, and nearly
-/// every missing replica is fetched by its node.
+/// The interval between censuses in an open network. It is long because holders there differ all
+/// the time, and nearly every missing replica is fetched by the node that lacks it.
 fn census_interval(config: &Config) -> Duration {
     config.repair_interval.saturating_mul(12)
 }
 
-/// No record that is stored now is due later than this. A later due time was written while the
-/// clock was ahead.
+/// The latest due time that a record stored at `now` can have. Any later due time must have been
+/// written while the clock was ahead.
 pub(crate) fn max_due_time(config: &Config, now: UnixTime) -> UnixTime {
     now + config.republish_interval.max(REPUBLISHED_TTL)
 }

@@ -391,14 +391,19 @@ impl MemoryTransport {
         let peer = self
             .dial(to.address, frame.len(), &forward, progress)
             .await?;
+
+        // `answer_with` simulates the trip back. A refusal has no payload, but still takes that
+        // trip.
         let answer_with = |bytes| self.network.transmit(&peer, Some(&self.host), bytes, &back);
         if peer.contact.id != to.id {
             answer_with(0).await;
             self.host.count(|stats| stats.wrong_identity += 1);
             return Err(MemoryError::WrongIdentity);
         }
+
         let reused = self.connect(&peer);
         self.network.on_delivery(&self.host, &peer, &frame);
+
         let (reply, answer) = oneshot::channel();
         let bytes = frame.len() as u64;
         let inbound = Inbound {
@@ -426,6 +431,8 @@ impl MemoryTransport {
             answer = answer => answer,
             error = disconnected(&self.host, &peer) => return Err(error),
         };
+
+        // Deliver the answer, reporting progress while a large frame crosses a limited downlink.
         let answer_bytes = answer.as_ref().map_or(0, Bytes::len);
         let mut arrival = pin!(answer_with(answer_bytes));
         if answer_bytes > LARGE_FRAME && self.host.link().down != u64::MAX {
@@ -438,6 +445,7 @@ impl MemoryTransport {
         if !self.arrives(to.address, &back) || peer.state() == State::Disconnected {
             return Err(unreachable().await);
         }
+
         match answer {
             Ok(frame) => {
                 self.host
@@ -446,6 +454,7 @@ impl MemoryTransport {
                 let rtt = started.elapsed();
                 Ok(Answer { frame, reused, rtt })
             }
+            // The peer dropped the request without answering.
             Err(_) if peer.state() == State::Closed => Err(MemoryError::Unreachable),
             Err(_) => Err(MemoryError::Busy),
         }

@@ -115,7 +115,8 @@ pub(crate) struct PeerNetwork {
 }
 
 impl PeerNetwork {
-    /// Starts the tasks for connections by id. `bound` are the local addresses of the sockets.
+    /// Starts the tasks that connect to peers by node id. `bound` lists the local addresses of the
+    /// sockets.
     pub(crate) fn start(
         transport: &Arc<TransportState>,
         extension: &PeerExtension,
@@ -134,6 +135,7 @@ impl PeerNetwork {
         let server = factory.server(endpoint::server_config(&transport.setup))?;
         let relayed =
             factory.relayed(config.links_peers.then(|| transport.setup.server.clone()))?;
+
         if config.links_peers {
             let listening = accept::listen(transport.clone(), relayed.clone(), None, alive.clone());
             transport.spawn_lasting("listener", listening);
@@ -141,6 +143,7 @@ impl PeerNetwork {
                 extension.sideband.relay_limit.get_or_init(|| limit.clone());
             }
         }
+
         let (circuits, closed_circuits) = CircuitTable::new();
         let mode = config
             .reachability
@@ -161,10 +164,12 @@ impl PeerNetwork {
             links: config.links_peers.then(Links::new),
             endpoints: Mutex::new(vec![server.clone(), relayed]),
         });
-        // Each transport has an extension of its own.
+
+        // `set` cannot fail, because each transport has its own extension and starts only once.
         let _ = extension.network.set(Arc::downgrade(&network));
         let listening = accept::listen(transport.clone(), server, None, alive.clone());
         transport.spawn_lasting("listener", listening);
+
         let service = Service::new(
             network.clone(),
             config,

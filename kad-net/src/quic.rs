@@ -176,6 +176,8 @@ impl QuicTransport {
     /// # Errors
     /// If a socket cannot be opened. Nothing stays open.
     pub fn bind(mut config: QuicConfig) -> Result<Self, BindError> {
+        // Links are long-lived paths to trusted peers. They need an admission rule to establish
+        // that trust, and keep-alives to stay open.
         config.nat.links_peers &= config.gate.has_rule();
         if config.nat.links_peers {
             config
@@ -183,6 +185,7 @@ impl QuicTransport {
                 .keep_alive
                 .get_or_insert(config.limits.idle_timeout / 3);
         }
+
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
         let opened = match &config.socket {
             Some(socket) => vec![Socket::custom(socket.clone())],
@@ -202,6 +205,7 @@ impl QuicTransport {
             .token()
             .expect("the tracker is new, so it is not closed");
         let extension = Arc::new(PeerExtension::new(sockets.clone(), clock));
+
         let mut bound = Vec::new();
         let mut endpoints = Vec::new();
         for socket in opened {
@@ -242,6 +246,7 @@ impl QuicTransport {
             window_budget: Default::default(),
             handshakes: Default::default(),
         });
+
         let peers = PeerNetwork::start(
             &state,
             &extension,
@@ -252,11 +257,13 @@ impl QuicTransport {
             &token,
         );
         let peers = peers.map_err(|e| BindError::from_io(first, e))?;
+
         for endpoint in endpoints {
             let probing = Some(state.setup.probing_server.clone());
             let listening = accept::listen(state.clone(), endpoint, probing, token.clone());
             state.spawn_lasting("listener", listening);
         }
+
         Ok(Self {
             state,
             peers,

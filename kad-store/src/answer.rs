@@ -1,9 +1,10 @@
-//! Answers the operations of the core ([`StoreOp`]), for any driver: [`execute`] carries out all of
-//! them.
+//! Executes the core's store operations ([`StoreOp`]) on behalf of any driver. [`execute`] handles
+//! every operation.
 //!
-//! Each record is verified again, because disks fail. Answers leave out expired and damaged
-//! records; the callback `damaged` receives the latter. [Remove](crate::Store::remove_damaged) the
-//! [unreadable](Damage::Unreadable) ones, so that the node fetches them from others.
+//! Records are verified again when they are read, because disks fail. Replies leave out expired and
+//! damaged records, and damaged records are reported to the `damaged` callback.
+//! [Remove](crate::Store::remove_damaged) the [unreadable](Damage::Unreadable) records, so that the
+//! node fetches them again from its peers.
 
 use std::collections::BTreeSet;
 
@@ -23,13 +24,13 @@ use crate::{
     Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord,
 };
 
-/// The most pages that are read for one answer with due records, in case that most records of the
-/// store are damaged.
+/// Limit on the pages read for one reply with due records. It bounds the work if most of the store
+/// is damaged.
 const MAX_DUE_PAGES: usize = 1024;
 
-/// Carries out any operation of the core, on the calling thread. Writes are durable when it
-/// returns, and unreadable records are removed. Leased signed records are not reissued, as that
-/// takes their key: see [`read`].
+/// Executes any store operation on the calling thread. When it returns, writes are durable and any
+/// unreadable records that it found are removed. Leased signed records are not reissued, because
+/// that requires their signing key: see [`read`].
 ///
 /// # Errors
 /// Errors of the backend. Pass [`StoreReply::Failed`] to the core then.
@@ -63,6 +64,7 @@ impl RecordStore for Store {
     }
 }
 
+/// Like [`execute`], but uses `signers` to reissue leased records.
 fn execute_as(
     store: &mut Store,
     op: StoreOp,
@@ -72,6 +74,7 @@ fn execute_as(
 ) -> Result<StoreReply, StoreError> {
     store.set_time(now);
     store.set_rules(rules.clone());
+
     match &op {
         StoreOp::Put {
             entries, origin, ..
@@ -83,6 +86,8 @@ fn execute_as(
         }
         _ => {}
     }
+
+    // Operations that change nothing return early, which skips the flush.
     let reply = match op {
         StoreOp::Put {
             entries,
@@ -132,6 +137,8 @@ fn execute_as(
         StoreOp::Expire { now, limit } => StoreReply::Expired {
             more: store.expire(now, limit)? == limit,
         },
+        // All other operations are reads. They need a flush only if they find unreadable records,
+        // which are removed so that a repair can restore them.
         op => {
             let mut unreadable = Vec::new();
             let damaged = |slot: &Slot, damage| {
@@ -141,12 +148,14 @@ fn execute_as(
             if unreadable.is_empty() {
                 return Ok(reply);
             }
+
             for slot in &unreadable {
                 store.remove_damaged(slot)?;
             }
             reply
         }
     };
+
     store.flush()?;
     Ok(reply)
 }
@@ -176,6 +185,7 @@ pub fn read(
         now,
         damaged: &mut damaged,
     };
+
     match op {
         StoreOp::Get { query, .. } => verifier.get(query),
         StoreOp::Due(due) => verifier.due(due),
@@ -222,6 +232,7 @@ impl Verifier<'_> {
         if !self.rules.types.contains(query.kind) {
             return Ok(StoreReply::NOT_FOUND);
         }
+
         let (found, next) = if query.kind.has_subkeys() {
             self.page(query)?
         } else {
@@ -249,7 +260,8 @@ impl Verifier<'_> {
         }
 
         let record = self.load(slot, entry)?.and_then(|record| {
-            // Holders keep a pair after its end, so only a lease is reissued then.
+            // Holders keep serving a key-value pair for a while after its TTL has ended. Reissue
+            // such a pair only if this node leases it.
             if entry.is_leased() && slot.kind == Kind::KeyValue && !record.is_live(self.now) {
                 return self.reissue(&record).or(Some(record));
             }
@@ -259,8 +271,8 @@ impl Verifier<'_> {
         Ok(record.map(|record| in_form(record, query.want)))
     }
 
-    /// A stored record in the wanted form. A digest needs no verification, as a reader relies only
-    /// on records that it has verified itself.
+    /// Returns a stored record or its digest, as requested. The record is not verified for a
+    /// digest, because the requester relies only on records that it has verified itself.
     fn answer(&mut self, stored: StoredRecord, want: Want) -> Option<Found> {
         if want == Want::Digest && stored.raw.expiry() > self.now {
             return Some(digest_of(&stored.raw));
@@ -268,14 +280,15 @@ impl Verifier<'_> {
         self.verify(stored).map(|record| in_form(record, want))
     }
 
-    /// Reads and verifies the record of an entry. Returns a leased signed record also after its
-    /// expiry.
+    /// Reads and verifies the record of an entry. A leased signed record is returned even if it has
+    /// expired.
     fn load(&mut self, slot: Slot, entry: Entry) -> Result<Option<Record>, StoreError> {
         if entry.has_expired(self.now) {
             return Ok(None);
         }
-        // The key of an immutable value is its hash, so a second hash for the mark is needed only
-        // to explain a failure.
+
+        // Fast path: verifying an immutable value already checks its hash against the key. Hashing
+        // it again to check the mark is only needed to diagnose a failure.
         if slot.kind == Kind::Immutable
             && let Some(stored) = self.reader.get_unchecked(slot, entry)?
             && let raw = stored.with_valid_expiry(self.rules.max_ttl, self.now)
@@ -284,6 +297,7 @@ impl Verifier<'_> {
         {
             return Ok(Some(record));
         }
+
         let stored = self.read_intact(slot, entry)?;
         Ok(stored.and_then(|stored| self.verify_even_expired(stored)))
     }
@@ -308,6 +322,7 @@ impl Verifier<'_> {
     fn page(&mut self, query: &FindValue) -> Result<(Vec<Found>, Option<Subkey>), StoreError> {
         let (page, more) = read_page(self.reader, query, self.now)?;
         self.report(&page.damaged);
+
         let mut records = Vec::new();
         let mut bytes = 0;
         let mut read = Vec::new();
@@ -319,6 +334,7 @@ impl Verifier<'_> {
             read.push(stored.slot);
             records.extend(self.answer(stored, query.want));
         }
+
         let is_cut = bytes > MAX_RECORD_BYTES;
         // The next page begins after all records read, including damaged records.
         read.extend(page.damaged.into_iter().filter(|_| !is_cut));
@@ -335,6 +351,7 @@ impl Verifier<'_> {
             unexpired_at: Some(self.now),
             ..Scan::keys(query.within.first(), query.within.last(), query.limit)
         };
+
         let mut due = Vec::new();
         let mut bytes = 0;
         // Records that no longer verify stay due until they are removed. Read further pages, so
@@ -356,6 +373,7 @@ impl Verifier<'_> {
                     due: entry.due,
                 });
             }
+
             scan.after = next;
             if next.is_none() || due.len() >= query.limit {
                 break;
@@ -381,6 +399,7 @@ impl Verifier<'_> {
             },
             length: entry.length as usize,
         };
+
         if slot.kind == Kind::Immutable && value.length <= MAX_RECORD && value.is_allowed(self.now)
         {
             return Ok(Some(Leased::Unread(value)));
@@ -406,8 +425,10 @@ impl Verifier<'_> {
         })
     }
 
-    /// Considers only the first [`MAX_LISTED`] records of the segment, as [`compare`] lists no
-    /// others, so that peers cannot make the node read its whole store.
+    /// Reads the records with the given marks, as many as fit into one response.
+    ///
+    /// Only the first [`MAX_LISTED`] records of the segment are considered, so that a peer cannot
+    /// make the node read its whole store. [`compare`] never lists more than that.
     fn fetch(&mut self, segment: Segment, marks: &[u128]) -> Result<StoreReply, StoreError> {
         let mut wanted = self.reader.list(segment, false, MAX_LISTED)?;
         wanted.retain(|held| find_record(marks, held.mark()).is_some());
@@ -416,6 +437,9 @@ impl Verifier<'_> {
             .map(|held| listed_mark(held.mark(), false))
             .collect();
         let is_wanted = |mark: u128| wanted_marks.contains(&listed_mark(mark, false));
+
+        // The index has only the first 64 bits of each key, so scan the entries under each of those
+        // prefixes to find the slots.
         let mut records = Vec::new();
         let mut bytes = 0;
         for key in wanted
@@ -426,13 +450,15 @@ impl Verifier<'_> {
             let keys = Prefix::new(key, MAX_PREFIX_BITS);
             let mut scan =
                 Scan::keys(keys.first(), keys.last(), MAX_RECORDS).unexpired_at(self.now);
-            // An attacker can create any number of keys with the same first 64 bits.
+            // Bound the scan, because an attacker can create any number of keys with the same first
+            // 64 bits.
             for _ in 0..MAX_LISTED / MAX_RECORDS {
                 let (entries, next) = self.reader.entries(&scan)?;
                 for (slot, entry) in entries {
                     if entry.replicas != segment.replicas || !is_wanted(entry.mark) {
                         continue;
                     }
+
                     let length = (entry.length as usize).min(MAX_RECORD);
                     if records.len() == MAX_RECORDS || bytes + length > MAX_RECORD_BYTES {
                         return Ok(StoreReply::Fetched {
@@ -440,6 +466,7 @@ impl Verifier<'_> {
                             more: true,
                         });
                     }
+
                     // A signed record may have been replaced since its entry was read.
                     let is_listed = |record: &Record| {
                         slot.kind == Kind::Immutable || record.mark() == entry.mark
@@ -451,10 +478,12 @@ impl Verifier<'_> {
                         records.push(record);
                     }
                 }
+
                 let Some(next) = next else { break };
                 scan = scan.after(next);
             }
         }
+
         Ok(StoreReply::Fetched {
             records,
             more: false,
@@ -466,12 +495,13 @@ impl Verifier<'_> {
         self.reissue_if_expired(record)
     }
 
-    /// A lease has expired if this node was off, or has had no peer to which it could republish the
-    /// lease.
+    /// Returns an unexpired record as it is, and tries to reissue an expired record. A leased
+    /// record can pass its expiry while this node is offline or has no peers to republish to.
     fn reissue_if_expired(&self, record: Record) -> Option<Record> {
         match record.kind() {
             _ if record.expiry() > self.now => Some(record),
-            // The application is asked only when the record is due, and not at each read.
+            // Application records are reissued only when they are due, so that reads do not call
+            // into the application for it.
             Kind::Application(_) => None,
             _ => self.reissue(&record),
         }
@@ -481,15 +511,18 @@ impl Verifier<'_> {
         reissue(record, self.signers, self.rules, self.now)
     }
 
-    /// Returns a leased signed record also after its expiry.
+    /// Verifies a record and reports any damage. A leased signed record is returned even if it has
+    /// expired.
     fn verify_even_expired(&mut self, stored: StoredRecord) -> Option<Record> {
         let slot = stored.slot;
         match stored.verify(self.rules, self.now) {
             Ok(record) if record.slot() == slot => return Some(record),
             Ok(_) => (self.damaged)(&slot, Damage::Misplaced),
-            // The node may have run with further types before.
+            // An unknown kind is not damage: the node may have had more record types in an earlier
+            // run.
             Err(RecordError::Expired | RecordError::UnknownKind) => {}
-            // This node may have outbid a version that was just within the limit of its holders.
+            // A pair dated in the future is not damage: this node may have dated it ahead to
+            // supersede a version that was just within the holders' clock tolerance.
             Err(RecordError::FromTheFuture) if slot.kind == Kind::KeyValue => {}
             Err(error) => (self.damaged)(&slot, Damage::Invalid(error)),
         }
@@ -517,8 +550,8 @@ fn digest_of(record: &RawRecord) -> Found {
     }
 }
 
-/// At most [`MAX_RECORDS`] records after `query.after`, continued from the smallest subkey, and
-/// whether there are more.
+/// Reads up to [`MAX_RECORDS`] records after `query.after`, wrapping around to the smallest subkey.
+/// Also returns whether there are more.
 fn read_page(
     reader: &Reader,
     query: &FindValue,
@@ -531,6 +564,7 @@ fn read_page(
         let more = page.next.is_some();
         return Ok((page, more));
     };
+
     // Scan at least one record, to know whether there are more.
     let mut before = scan(None, (MAX_RECORDS - read).max(1));
     before.last.subkey = after;
@@ -538,6 +572,7 @@ fn read_page(
     if read == MAX_RECORDS {
         return Ok((page, !rest.records.is_empty() || rest.next.is_some()));
     }
+
     page.records.extend(rest.records);
     page.damaged.extend(rest.damaged);
     Ok((page, rest.next.is_some()))
@@ -558,10 +593,11 @@ fn compare(
             differences.push(Difference::UnknownKind);
             continue;
         }
-        let lease_ttl = reader.fingerprint(segment)?;
-        let is_too_large = lease_ttl.count as usize > LISTED.min(remaining);
+
+        let ours = reader.fingerprint(segment)?;
+        let is_too_large = ours.count as usize > LISTED.min(remaining);
         differences.push(match segment.parts().filter(|_| is_too_large) {
-            _ if lease_ttl == theirs => Difference::Same,
+            _ if ours == theirs => Difference::Same,
             Some(parts) => {
                 let mut fingerprints = [Fingerprint::default(); PARTS];
                 for (fingerprint, part) in fingerprints.iter_mut().zip(parts) {

@@ -371,8 +371,10 @@ fn replaced(backend: &Tested) {
     }
 }
 
+/// Checks that a commit is a compare-and-swap on the version of the database.
 fn versions(backend: &Tested) {
     check(backend.version(), 0, "a new database has version 0");
+
     let commit = |expected, next, changes: &[Change]| {
         backend.0.commit(Commit {
             expected,
@@ -380,6 +382,7 @@ fn versions(backend: &Tested) {
             changes,
         })
     };
+
     let largest = i64::MAX as u64;
     commit(0, largest, &[]).expect("commit returned an error");
     check(
@@ -387,6 +390,7 @@ fn versions(backend: &Tested) {
         largest,
         "a commit without changes sets the version",
     );
+
     let changes = Table::ALL.map(|table| set(table, &key(0), &[7; 5000]));
     let is_refused = matches!(commit(0, 1, &changes), Err(StoreError::Conflict));
     check(
@@ -406,6 +410,7 @@ fn versions(backend: &Tested) {
             "a conflict changes no value",
         );
     }
+
     for (expected, next) in [(largest, 5), (5, 5)] {
         commit(expected, next, &changes).expect("commit returned an error");
         check(
@@ -414,6 +419,7 @@ fn versions(backend: &Tested) {
             "a version may fall, or stay the same",
         );
     }
+
     for (expected, next) in [(6, 7), (4, 4)] {
         let is_refused = matches!(commit(expected, next, &[]), Err(StoreError::Conflict));
         check(

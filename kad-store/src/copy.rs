@@ -55,11 +55,14 @@ pub fn copy(
     let to = Arc::new(Deadlines::new(to));
     check_format(&from)?;
     check_empty(&to)?;
+
     let mut source = Database::claim(from)?;
     let mut target = Database::claim(to)?;
-    // A node may have used the target while the claims were awaited.
+    // Check again, because a node may have written to the target while this function was waiting
+    // for the claims.
     check_empty(&target.backend)?;
     target.set_incomplete(true)?;
+
     let mut copied = Copied::default();
     for table in Table::ALL {
         let written = source.read(table, |page| {
@@ -78,6 +81,8 @@ pub fn copy(
             progress(copied);
             Ok(())
         })?;
+
+        // Read the table back to verify it, keeping the claim on the source alive meanwhile.
         let found = target.read(table, |page| {
             copied.verified_bytes += bytes_of(&page);
             progress(copied);
@@ -91,7 +96,9 @@ pub fn copy(
             return Err(StoreError::Corrupt { what });
         }
     }
-    // The release fails if another writer has changed the source.
+
+    // Release the source before marking the copy as complete, because the release fails if another
+    // writer has changed the source.
     source.ownership.release()?;
     target.set_incomplete(false)?;
     Ok(copied)

@@ -1,9 +1,12 @@
-//! The versions of a database, by which its writer notices a second writer, a late commit and lost
-//! commits.
+//! Ensures that a database has only one writer, and detects late and lost commits.
 //!
-//! A version is `is_claimed:1 writer:30 sequence:32`. Each writer has a random id, and uses each
-//! sequence number once. So a version names the commit that has set it, even if two writers start
-//! from the same backup.
+//! Every commit is a compare-and-swap on the database's version. After a failed commit, the writer
+//! reads the version to find out what happened. If another writer set it, this writer is *fenced*
+//! and can never commit again.
+//!
+//! A version consists of the bit fields `is_claimed:1 writer:30 sequence:32`. Each writer has a
+//! random id and uses each sequence number once. A version therefore identifies the commit that set
+//! it, even if two writers start from the same backup.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -31,7 +34,7 @@ pub(crate) struct Ownership {
     writer: u64,
     /// The version that the database should have.
     version: u64,
-    /// The version that the latest commit was to set.
+    /// The version that the latest commit tried to set.
     attempted: u64,
     state: State,
     /// The time of the latest commit; `None` without a claim.
@@ -62,6 +65,7 @@ impl Ownership {
         if backend.is_exclusive() {
             return Self::unclaimed(backend);
         }
+
         let version = wait_until_unused(&*backend, takeover_delay)?;
         let mut ownership = Self::at(backend, version);
         ownership.renewed = Some(Instant::now());
@@ -76,6 +80,7 @@ impl Ownership {
         while writer == 0 || writer == version & WRITER_MASK {
             writer = RandomState::new().hash_one(version) & WRITER_MASK;
         }
+
         Self {
             backend,
             writer,
@@ -91,34 +96,40 @@ impl Ownership {
         if self.state == State::Fenced {
             return Err(StoreError::Fenced);
         }
+
+        // Count from the last attempt rather than the last success. A failed commit may still be
+        // applied, so its sequence number must not be reused.
         let sequence = (self.attempted as u32).wrapping_add(1);
         self.attempted = self.renewed.map_or(0, |_| IS_CLAIMED) | self.writer | u64::from(sequence);
+
         self.state = State::Uncertain;
         self.backend.commit(Commit {
             expected: self.version,
             next: self.attempted,
             changes,
         })?;
+
         self.version = self.attempted;
         self.state = State::Current;
         self.renewed = self.renewed.map(|_| Instant::now());
         Ok(())
     }
 
-    /// Reads the version after a failed commit. Returns whether the database has diverged: it has
-    /// lost commits of this writer, or has applied a commit that was given up before the latest
-    /// commit.
+    /// Reads the version after a failed commit. Returns whether the database has diverged, meaning
+    /// that it has lost some of this writer's commits or applied an earlier, abandoned commit.
     pub(crate) fn resolve(&mut self) -> Result<bool, StoreError> {
         let found = match self.state {
             State::Current => return Ok(false),
             State::Fenced => return Err(StoreError::Fenced),
             State::Uncertain => self.backend.version()?,
         };
+
         let has_diverged = found != self.version && found != self.attempted;
         if has_diverged && found & WRITER_MASK != self.writer {
             self.state = State::Fenced;
             return Err(StoreError::Fenced);
         }
+
         self.version = found;
         self.state = State::Current;
         Ok(has_diverged)
@@ -156,7 +167,8 @@ fn wait_until_unused(backend: &dyn Backend, delay: Duration) -> Result<u64, Stor
         sleep(POLL_INTERVAL.min(delay));
         let found = backend.version()?;
         if found != version {
-            // The first change may be the last commit of a killed node.
+            // Tolerate one change, which may be the last commit of a killed node. A second change
+            // shows that the writer is alive.
             if has_changed && found & IS_CLAIMED != 0 {
                 return Err(StoreError::InUse);
             }

@@ -383,13 +383,14 @@ impl RedbBackend {
         writer.unsettled = Vec::new();
     }
 
-    /// Moves some bodies of a pack that is mostly garbage to the current pack. The file is deleted
-    /// with its last body.
+    /// Performs one step of compaction: moves some live bodies from a pack file that is mostly
+    /// garbage to the current pack. The old file is deleted once its last body has moved.
     fn compact_pack(&self, writer: &mut Writer) -> Result<(), StoreError> {
         let Some(pack) = writer.packs.choose_for_compaction() else {
             return Ok(());
         };
         writer.is_maintained = false;
+
         let moved = self.read(|tables| {
             let mut moved = Vec::new();
             let mut bytes = 0;
@@ -406,20 +407,26 @@ impl RedbBackend {
             Ok(moved)
         })?;
         if moved.is_empty() {
-            // The extents of its last bodies are damaged.
+            // No readable extent points into this pack, so the extents of its remaining bodies must
+            // be damaged. There is nothing left to move.
             writer.packs.delete(pack);
             return Ok(());
         }
+
         let mut changes = Vec::with_capacity(moved.len());
         for (key, extent) in moved {
             let value = match extent.read(&self.directory) {
-                // The record stays damaged without its body.
+                // Drop a body that cannot be read. Its record is still detected as damaged, because
+                // the body is then missing.
                 Err(StoreError::Corrupt { .. }) => None,
                 body => Some(body?),
             };
             let table = Table::Bodies;
             changes.push(Change { table, key, value });
         }
+
+        // Writing the bodies again moves them to the current pack. Keep the version unchanged, so
+        // that the store's next commit does not conflict.
         let version = self.version()?;
         self.apply(
             writer,

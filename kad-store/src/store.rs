@@ -1,5 +1,15 @@
-//! The writer of a store, which applies the rules for versions, limits and expiry above any
+//! The write side of a store. It applies the rules for versions, limits and expiry on top of any
 //! backend.
+//!
+//! Each record occupies a *slot* (key, kind and subkey), and is stored as an *entry* (its metadata)
+//! and a *body* (its bytes). A record is *leased* if this node republishes it. A write takes four
+//! steps:
+//!
+//! 1. `put` compares the new record with the stored record and decides which version wins.
+//! 2. `write` builds the new entry, and `admit` (`store/admission.rs`) checks it against the
+//!    limits.
+//! 3. `change` adds the write to the current batch.
+//! 4. `flush` commits the batch to the backend. `store/recovery.rs` handles failed commits.
 //!
 //! Writes stay in memory until [`Store::flush`] commits them, so that records that arrive together
 //! share one commit. Later writes see them immediately.
@@ -45,15 +55,15 @@ use crate::{
     StoreError, Table, Usage,
 };
 
-/// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that
-/// a node flushes together.
+/// The maximum number of slots that can change between two flushes. A node flushes up to 256 STOREs
+/// of 64 records together, and this limit is four times that.
 pub const MAX_BATCH_SLOTS: usize = 65_536;
 
-/// The most bytes of records that may wait for a flush: 64 MiB.
+/// The maximum total size of the records waiting for a flush: 64 MiB.
 pub const MAX_BATCH_BYTES: usize = 64 << 20;
 
-/// [`Store::check`] writes four values of a megabyte, so that a store does not recover and fail
-/// again on a disk with space for one or two records.
+/// The number of 1 MB values that [`Store::check`] writes. A smaller probe would succeed on a
+/// nearly full disk, and the store would fail again after one or two records.
 const CHECK_VALUES: u8 = 4;
 const CHECK_VALUE_BYTES: usize = 1_000_000;
 
@@ -63,14 +73,14 @@ const CHECK_VALUE_BYTES: usize = 1_000_000;
 /// Any number of threads read with a [`reader`](Self::reader) meanwhile.
 ///
 /// # Expiry
-/// The store has no clock: call [`set_time`](Self::set_time) before writes. A record that has
-/// expired at that time is absent for every decision, and returns if the time goes back.
-/// Its bytes count towards the [`Limits`] until [`expire`](Self::expire) deletes them; call that
+/// The store has no clock, so call [`set_time`](Self::set_time) before writing. A record that has
+/// expired by that time is treated as absent, but reappears if the time goes back. Its bytes count
+/// towards the [`Limits`] until [`expire`](Self::expire) deletes them, so call that method
 /// regularly.
 ///
-/// Leased records never expire, except for tombstones, so that a node still has them after it was
-/// off for longer than their TTL. Their expiry is that of the replicas on other nodes, and
-/// changes whenever the node republishes them.
+/// Leased records, which this node republishes, never expire locally unless they are tombstones. A
+/// node therefore still has them after being offline for longer than their TTL. Their expiry time
+/// applies to the replicas on other nodes, and changes whenever the node republishes them.
 pub struct Store {
     tables: Tables,
     shared: Arc<Shared>,
@@ -89,8 +99,8 @@ pub struct Store {
     by_expiry: BTreeSet<(UnixTime, Slot)>,
     /// Bytes of the records in `changes`.
     bytes: usize,
-    /// Slots of a failed commit with their previous metadata. The next operation reads from the
-    /// backend whether they have changed.
+    /// The slots of a failed commit, with their previous metadata. The commit may have been applied
+    /// despite the error, so the next operation reads these slots back from the backend.
     uncertain: BTreeMap<Slot, Option<Entry>>,
     prefetched: Prefetched,
     rows: RowCache,
@@ -182,6 +192,7 @@ impl Store {
     ) -> Result<Self, StoreError> {
         check_format(&*backend)?;
         migrate(&*backend, &mut ownership, MIGRATIONS)?;
+
         let tables = Tables(backend);
         let scrub = Scrub::load(&tables)?;
         let shared = Shared {
@@ -213,6 +224,7 @@ impl Store {
             has_shared_set: false,
             meta_updates: 0,
         };
+
         store.load()?;
         Ok(store)
     }
@@ -231,7 +243,8 @@ impl Store {
         self
     }
 
-    /// Sets the time by which writes and [`usage`](Self::usage) decide what has expired. Readers have [their own](Reader::set_time).
+    /// Sets the time that writes and [`usage`](Self::usage) use to decide what has expired. Readers
+    /// have [their own time](Reader::set_time).
     pub fn set_time(&mut self, now: UnixTime) {
         self.totals.set_time(now);
     }
@@ -251,14 +264,16 @@ impl Store {
     /// Stores a record if [`put_status`] and the [`Limits`] allow it. Later puts see it
     /// immediately, readers after the next flush.
     ///
-    /// A `Stored` record counts for the subnet that sent it, unless the slot is leased. An
-    /// `Unchanged` record stays as it is, but [`Origin::Lease`] leases it, and both that and
-    /// [`Origin::Republished`] set its due time. The lease of a key-value pair ends when another
+    /// If the verdict is `Stored`, the record is charged to the quota of the sender's subnet,
+    /// unless the slot is leased. If it is `Unchanged`, only the metadata can change:
+    /// [`Origin::Lease`] leases the record and sets its due time, and [`Origin::Republished`] sets
+    /// only the schedule of an existing lease. The lease of a key-value pair ends when another
     /// version is stored without a lease.
     ///
     /// # When a limit is reached
-    /// The verdict is `Full` or `KeyFull`, and the slot does not change. No unexpired record is deleted for a
-    /// new record, except that a withdrawal gives way to an announcement at a full key.
+    /// The verdict is `Full` or `KeyFull`, and the slot does not change. Unexpired records are
+    /// never evicted, with one exception: if a key has reached its subkey limit, a tombstone is
+    /// evicted to admit a live record.
     ///
     /// | record | needs |
     /// |---|---|
@@ -277,22 +292,28 @@ impl Store {
         if put.record.content() == Content::SHARED && !self.has_shared_set {
             return Ok(Verdict::Refused(RecordError::Denied));
         }
+
         let slot = put.record.slot();
         let now = self.totals.now();
         let expiry = put.record.expiry();
         if let (Kind::Immutable, Origin::Republished { due }) = (slot.kind, put.origin) {
             return self.reschedule(slot.key, expiry, due);
         }
-        // The stored bytes are read and checked, so that a put replaces a damaged record.
+
+        // Read and check the stored body as well as the entry, so that a put can replace a damaged
+        // record.
         let stored = self.content_of(&slot)?;
         let old = stored.as_ref().filter(|old| !old.entry.has_expired(now));
+        // Republishing must not bring back a lease that has ended in the meantime.
         if matches!(put.origin, Origin::Republished { .. })
             && old.is_none_or(|old| old.entry.lease_ttl.is_none())
         {
             return Ok(Verdict::Unchanged);
         }
-        // A leased version stops older versions of peers even after its expiry. The application
-        // cannot read it any more, so it must not stop the application.
+
+        // Decide which version wins. A leased record stays in the store after its expiry, and still
+        // blocks older versions sent by peers. The application can no longer read it, though, so it
+        // must not block local writes.
         let is_local = matches!(
             put.origin,
             Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN) | Origin::ReadRepair(_)
@@ -303,6 +324,8 @@ impl Store {
             .and_then(|old| old.raw.as_ref())
             .filter(|raw| !is_hidden(raw));
         let verdict = self.judge(old_raw, put);
+
+        // Work out what to write. If the stored bytes stay the same, only the entry is updated.
         let is_same = |stored: &&SlotContent| {
             let bytes = stored.raw.as_ref().map(RawRecord::as_bytes);
             bytes == Some(put.record.as_bytes())
@@ -320,6 +343,7 @@ impl Store {
             }
             _ => return Ok(verdict),
         };
+
         let old_version = old.and_then(|old| old.raw.as_ref());
         let is_overwritten = slot.kind == Kind::KeyValue
             && matches!(put.origin, Origin::Peer(_) | Origin::ReadRepair(_))
@@ -337,13 +361,15 @@ impl Store {
         };
         let refusal = self.write(change)?;
 
-        // A peer cannot end a lease with a version that this store refuses. But if this node has
-        // read that version at the holders, its lease would revive the old value later.
+        // A version that the store refuses normally leaves the lease in place. But if this node
+        // itself read that version from the holders, the pair really has been overwritten. End the
+        // lease, or republishing would bring the old value back later.
         if refusal.is_some() && is_overwritten && is_read_repair {
             self.stop_republishing(&slot, true)?;
         }
 
-        // Readers must not rely on a list that lacks a subkey, or on a version that was replaced.
+        // After a refusal, this store lacks a subkey or holds a superseded version. Mark the key as
+        // overflowed, so that readers know to ask other nodes as well.
         let adds_subkey = slot.kind.has_subkeys() && !put.record.is_tombstone();
         if refusal.is_some() && (adds_subkey || replaces_version) {
             self.shared
@@ -373,6 +399,7 @@ impl Store {
         let Some(old) = self.entry_of(&slot)?.filter(|old| old.lease_ttl.is_some()) else {
             return Ok(Verdict::Unchanged);
         };
+
         let change = SlotWrite {
             version: Version::Stored(old, old.expiry.max(expiry)),
             ..SlotWrite::extension(slot, old, origin, expiry)
@@ -387,9 +414,11 @@ impl Store {
     }
 
     /// Extends the TTL of an immutable value, like a [`put`](Self::put) of the value with this
-    /// expiry. The verdict is `Wanted` if the value is absent or expired, but `Full` if a large
-    /// value would not fit then: a full node should fetch nothing. The bytes of the value are
-    /// neither read nor written, so a republication does not detect damage.
+    /// expiry.
+    ///
+    /// If the value is absent or expired, the verdict is `Wanted`. If there is also no space for a
+    /// large value, the verdict is `Full`, so that a full node does not fetch the value in vain.
+    /// The value's bytes are neither read nor written, so this method does not detect damage.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -407,16 +436,19 @@ impl Store {
                 .inspect_err(|full| self.count_refusal(*full));
             return Ok(admitted.map_or(Verdict::Full, |()| Verdict::Wanted));
         };
-        // This node republishes only what it has put before, so its own republication promises
-        // nothing new.
+
+        // This node is extending a value that it stores only because of its own lease. That makes
+        // no new promise to keep a replica, so update the expiry without setting `is_held`.
         let is_local_lease = source.is_unknown() && !old.is_held;
         if is_local_lease {
             return self.reschedule(key, expiry, old.due);
         }
+
         if old.expiry >= expiry {
             self.hold(slot)?;
             return Ok(Verdict::Unchanged);
         }
+
         let refusal = self.write(SlotWrite::extension(
             slot,
             old,
@@ -426,7 +458,8 @@ impl Store {
         Ok(refusal.unwrap_or(Verdict::Stored))
     }
 
-    /// Writes a version to a slot. Returns the verdict if a limit prevents that.
+    /// Builds the new entry of a slot, checks the limits, and adds the write to the batch. Returns
+    /// `None` on success, or the refusal if a limit was reached.
     fn write(&mut self, write: SlotWrite<'_>) -> Result<Option<Verdict>, StoreError> {
         let SlotWrite {
             slot,
@@ -438,6 +471,9 @@ impl Store {
         } = write;
         let now = self.totals.now();
         let old = before.filter(|old| !old.has_expired(now));
+
+        // Decide whether the slot is leased after this write, when it is due, and whose quota it is
+        // charged to. Leased records are always charged to this node (`Source::UNKNOWN`).
         let lease = old
             .filter(|_| !ends_lease)
             .and_then(|old| old.lease_ttl.map(|ttl| (ttl, old)));
@@ -447,8 +483,8 @@ impl Store {
                 let longest = lease.map_or(ttl, |(leased, _)| leased.max(ttl));
                 (Some(longest), due, Source::UNKNOWN)
             }
-            // A peer never delays the republishing of a lease, and a version that expires sooner
-            // advances it.
+            // A peer's write never postpones the republishing of a lease. If the new version
+            // expires sooner, the lease becomes due no later than halfway through the new TTL.
             (Origin::Peer(_) | Origin::ReadRepair(_), Some((leased, old)))
                 if requested < old.expiry =>
             {
@@ -461,6 +497,9 @@ impl Store {
                 (None, UnixTime::default(), source)
             }
         };
+
+        // Build the entry. `is_held` records that the slot was also written as an ordinary replica,
+        // which has to outlast any lease.
         let is_held = matches!(origin, Origin::Peer(_) | Origin::ReadRepair(_))
             || old.is_some_and(|old| old.is_held);
         let is_protected = lease_ttl.is_none() && before.is_some_and(|before| before.is_protected);
@@ -498,11 +537,13 @@ impl Store {
                 None,
             ),
         };
+
         if body.is_none() && before == Some(entry) {
             return Ok(None);
         }
 
-        // A deletion passes no check of its sender's quota, so it must not move the record there.
+        // A tombstone bypasses the quota check, so it must not be charged to its sender. Keep
+        // charging the subnet of the record that it deletes.
         if let Some(old) = old
             && entry.deletes(&old)
             && lease_ttl.is_none()
@@ -517,11 +558,15 @@ impl Store {
                 return Ok(Some(full.verdict()));
             }
         };
+
+        // The batch limit is the last check that can fail. It covers the evictions and the write
+        // together, so that either all of them happen or none.
         let length = body.as_ref().map_or(0, Bytes::len);
         self.check_batch(obsolete.iter().map(|(slot, _)| slot).chain([&slot]), length)?;
         for (slot, entry) in obsolete {
             self.delete(slot, entry);
         }
+
         let growth = entry
             .counted_bytes()
             .saturating_sub(before.map_or(0, |old| old.counted_bytes()));
@@ -554,14 +599,17 @@ impl Store {
         Ok(true)
     }
 
-    /// Applies the put rule, with its exception for a postdated record.
+    /// Decides whether a put replaces `old`. This applies the put rule, with exceptions if `old` is
+    /// *postdated*, that is, dated in the future according to the local clock.
     fn judge(&self, old: Option<&RawRecord>, put: Put<'_>) -> Verdict {
         let verdict = (self.put_rule)(old, put.record, put.expected);
         let (Some(old), Some(rules)) = (old, &self.rules) else {
             return verdict;
         };
 
-        // If this clock is behind, the new version would expire before the version that it replaces.
+        // `put.latest_clock` is the time on the clock known to be furthest ahead. If `old` is dated
+        // in the future by our clock but not by that one, our clock may simply be behind and `old`
+        // may be valid. In that case, refuse a version that would expire sooner than `old`.
         let may_be_behind = || {
             put.latest_clock != UnixTime::NEVER
                 && rules.is_postdated(old, self.totals.now())
@@ -570,13 +618,16 @@ impl Store {
         if verdict == Verdict::Stored && put.record.expiry() < old.expiry() && may_be_behind() {
             return Verdict::Refused(RecordError::Expired);
         }
+
         if verdict == Verdict::Stored
             || !corrects_date(old, put.record, rules, self.totals.now(), put.latest_clock)
         {
             return verdict;
         }
 
-        // The postdated pair may hide a permanent version.
+        // The put corrects the date of `old`, so it wins although the put rule refused it. The
+        // exception is a conditional put that would replace a permanent pair with an expiring pair,
+        // because the postdated pair may be hiding an earlier permanent version.
         let expiry = old.expiry();
         if expiry == UnixTime::NEVER && put.record.expiry() < expiry && put.expected.is_some() {
             return Verdict::Outlived { expiry };
@@ -584,8 +635,8 @@ impl Store {
         Verdict::Stored
     }
 
-    /// Removes a record unless it is leased or retained, or another version than the version with
-    /// this [mark](Entry::mark) has replaced it. Returns whether it was removed.
+    /// Removes the record in a slot if it still has this [mark](Entry::mark) and is neither leased
+    /// nor retained. Returns whether it was removed.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -613,9 +664,9 @@ impl Store {
         }
     }
 
-    /// Removes up to `limit` expired records, those that expired first before others, and returns
-    /// their number. Leased and [protected](Self::protect) records stay. The cost depends only on
-    /// the number of removed records.
+    /// Removes up to `limit` expired records, earliest expiry first, and returns how many it
+    /// removed. Leased and [protected](Self::protect) records stay. The cost depends only on the
+    /// number of removed records.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -625,11 +676,15 @@ impl Store {
             0 if limit > 0 => return Err(StoreError::BatchFull),
             left => limit.min(left),
         };
+
+        // Collect up to `limit` candidates each from the current batch and from the backend. The
+        // backend's index is out of date for slots in the batch, so those rows are skipped.
         let mut expired = Vec::new();
         for (_, slot) in self.by_expiry.range(..=(now, LAST_SLOT)).take(limit) {
             let entry = self.changes.get(slot).and_then(|changed| changed.after);
             expired.extend(entry.map(|entry| (*slot, entry)));
         }
+
         let committed = self
             .tables
             .by_time(Table::ByExpiry, UnixTime::default(), now, limit);
@@ -641,6 +696,7 @@ impl Store {
             })
             .take(limit)
             .collect::<Result<_, _>>()?;
+
         let slots: Vec<Slot> = committed.iter().map(|(_, slot)| *slot).collect();
         let mut orphans = Vec::new();
         for ((time, slot), entry) in committed.into_iter().zip(self.tables.entries(&slots)?) {
@@ -648,13 +704,15 @@ impl Store {
                 Some(entry) if entry.expiry == time && entry.is_deletable() => {
                     expired.push((slot, entry));
                 }
-                // The entry was damaged.
+                // The index row has no matching entry because the entry was damaged. Remove the
+                // row.
                 _ => orphans.push(unindex(Table::ByExpiry, time, &slot)),
             }
         }
         if !orphans.is_empty() {
             self.commit(&orphans)?;
         }
+
         expired.sort_unstable_by_key(|(slot, entry)| (entry.expiry, *slot));
         expired.truncate(limit);
         for &(slot, entry) in &expired {
@@ -677,6 +735,10 @@ impl Store {
         } else {
             Ok(())
         };
+
+        // The totals already include the batch, but the readers' index does not. On success, update
+        // the index. On failure, revert the totals and leave it to `recover` to find out whether
+        // the backend applied the commit anyway.
         let changes = self.take_batch();
         if committed.is_ok() {
             let mut index = self.shared.index_mut();
@@ -761,7 +823,7 @@ impl Store {
         self.totals.quotas().total()
     }
 
-    /// Whether a slot has a record, also an expired record, with the changes since the last flush.
+    /// Whether a slot has a record, counting expired records and unflushed changes.
     ///
     /// # Errors
     /// Errors of the backend.
@@ -781,13 +843,16 @@ impl Store {
         self.refusals
     }
 
-    /// The changes to all tables, record by record.
+    /// Translates the current batch into changes to the backend's tables.
     fn to_commit(&self) -> Vec<Change> {
         let mut all = Vec::with_capacity(4 * self.changes.len());
         for (slot, changed) in &self.changes {
             let key = slot_to_bytes(slot);
             let before = changed.before;
             let after = changed.after;
+
+            // Update the two time indexes. The time is part of a row's key, so changing it means
+            // deleting one row and inserting another.
             let expiry = |entry: Entry| entry.is_deletable().then_some(entry.expiry);
             let due = |entry: Entry| {
                 (entry.lease_ttl.is_some() || entry.due != UnixTime::default()).then_some(entry.due)
@@ -815,14 +880,18 @@ impl Store {
                     push(table, &timed_to_bytes(time, &key), Some(Bytes::new()));
                 }
             }
+
+            // A record that was added and removed within this batch never reaches the backend.
             if before.is_none() && after.is_none() {
                 continue;
             }
             push(Table::Entries, &key, after.map(Entry::to_bytes));
+            // Leave the body alone if only the metadata has changed.
             if after.is_none() || changed.body.is_some() {
                 push(Table::Bodies, &key, changed.body.clone());
             }
         }
+
         let row = |(key, value)| Change {
             table: Table::Meta,
             key,
@@ -861,6 +930,7 @@ impl Store {
         let Some(entry) = self.entry_of(slot)? else {
             return Ok(None);
         };
+
         let raw = match self
             .changes
             .get(slot)
@@ -876,14 +946,16 @@ impl Store {
         Ok(Some(SlotContent { raw, entry }))
     }
 
-    /// The slots in the range of a scan, with the changes since the last flush; `None` for removed
-    /// records. The limit of the scan is the number of slots that the caller is likely to need.
+    /// Iterates over the slots in the range of `scan`, merging committed entries with unflushed
+    /// changes. A record removed since the last flush has the entry `None`. The scan's limit is
+    /// only a hint of how many slots the caller will need.
     fn entries(
         &self,
         scan: Scan,
     ) -> impl Iterator<Item = Result<(Slot, Option<Entry>), StoreError>> {
         let mut committed = self.tables.entries_in(&scan, scan.limit).peekable();
         let mut changes = self.changes.range(scan.first..=scan.last).peekable();
+
         std::iter::from_fn(move || {
             let change = changes.next_if(|(changed, _)| match committed.peek() {
                 Some(item) => item.as_ref().is_ok_and(|(slot, _)| *changed <= slot),
@@ -892,6 +964,7 @@ impl Store {
             let Some((slot, changed)) = change else {
                 return Some(committed.next()?.map(|(slot, entry)| (slot, Some(entry))));
             };
+
             // The change replaces the committed entry.
             committed.next_if(|item| item.as_ref().is_ok_and(|(replaced, _)| replaced == slot));
             Some(Ok((*slot, changed.after)))
@@ -915,25 +988,28 @@ impl Store {
         }
     }
 
-    /// Changes a slot whose current entry is `old`, until the next flush. A `new` entry without a
-    /// `body` keeps the bytes of the record.
+    /// Adds a change to the current batch and updates the totals. `old` must be the slot's current
+    /// entry. A `new` entry without a `body` keeps the record's existing bytes.
     fn change(&mut self, slot: Slot, old: Option<Entry>, new: Option<Entry>, body: Option<Bytes>) {
         let changed = self.changes.entry(slot).or_insert(PendingChange {
             before: old,
             after: None,
             body: None,
         });
+
         if let Some(entry) = std::mem::replace(&mut changed.after, new) {
             self.by_expiry.remove(&(entry.expiry, slot));
         }
         if let Some(entry) = new.filter(Entry::is_deletable) {
             self.by_expiry.insert((entry.expiry, slot));
         }
+
         if new.is_none() || body.is_some() {
             self.bytes -= changed.body.as_ref().map_or(0, Bytes::len);
             self.bytes += body.as_ref().map_or(0, Bytes::len);
             changed.body = body;
         }
+
         self.totals.replace(old, new);
     }
 
@@ -967,8 +1043,11 @@ fn unindex(table: Table, time: UnixTime, slot: &Slot) -> Change {
     }
 }
 
-/// Whether a pair ends the lease of the stored pair. A redated pair takes over the lease of its
-/// postdated version, and passes it back to the earlier version of the same writer.
+/// Whether storing the key-value pair `new` ends the lease on `old`.
+///
+/// Any different version does, unless both have the same author and either was redated (signed
+/// again to correct a date in the future). The lease thus passes from a postdated pair to its
+/// redated replacement, and from there back to the author's earlier version.
 fn ends_lease(old: &RawRecord, new: &RawRecord) -> bool {
     let is_redated = old.version() == REDATED_VERSION || new.version() == REDATED_VERSION;
     version_order(old, new).is_ne() && !(is_redated && old.author() == new.author())

@@ -157,11 +157,13 @@ impl<A: Address> Checked<A> {
         self.last = now;
     }
 
-    /// Checks the outputs after the first `before`, and the counters.
+    /// Checks the outputs of the latest input, which start at index `before`, and compares the
+    /// state machine's counters with the state tracked here.
     fn check(&mut self, out: &Outbox<A>, before: usize) {
         let count = out.len() - before;
         assert!(count <= MAX_OUTPUTS, "{count} outputs of one input");
         self.max_outputs = self.max_outputs.max(count);
+
         let outputs = || out.iter().skip(before);
         outputs().for_each(|output| self.track_output(output));
         assert_eq!(
@@ -169,6 +171,8 @@ impl<A: Address> Checked<A> {
             self.machine.next_deadline(),
             "the deadline changed without an output"
         );
+
+        // A driver must be able to mirror the routing table from the events alone.
         let table = self.machine.table();
         let changes_table = |output| {
             matches!(
@@ -185,13 +189,16 @@ impl<A: Address> Checked<A> {
             self.contacts.len(),
             "a table change has no event"
         );
+
         let stats = self.machine.stats();
         assert_eq!(
             stats.in_flight,
             self.pending_requests.len(),
             "requests in flight"
         );
-        // Operations without a reply for `QUERY_TIMEOUT` count as failed.
+
+        // The state machine may already have given up on store operations older than
+        // `QUERY_TIMEOUT`.
         let is_recent =
             |(since, _): &&(Instant, StoreOp)| self.last.monotonic.since(*since) < QUERY_TIMEOUT;
         let recent = self.pending_store_ops.values().filter(is_recent).count();
@@ -200,7 +207,9 @@ impl<A: Address> Checked<A> {
             operations.contains(&stats.pending),
             "operations of the store"
         );
-        // An OFFER is served by a query.
+
+        // Every unanswered request must be waiting for the store or, in the case of an OFFER, for a
+        // query.
         assert!(
             self.unanswered.len() <= self.pending_store_ops.len() + stats.queries,
             "a request was lost"
@@ -210,14 +219,16 @@ impl<A: Address> Checked<A> {
             self.machine.running_commands(),
             "commands that have not ended"
         );
-        // Twice those of the application with the repairs of its reads, republishing, one refresh,
-        // one repair, 64 OFFERs.
+
+        // The bound allows for the application's queries with one read repair each, republishing,
+        // one bucket refresh, one repair and 64 OFFERs.
         let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 2 + 64;
         assert!(
             stats.queries <= most + self.machine.queries_of_batches(),
             "{} queries",
             stats.queries
         );
+
         assert_eq!(
             stats.contacts as u64,
             stats.contacts_added - stats.contacts_removed,
@@ -266,6 +277,7 @@ impl<A: Address> Checked<A> {
     fn track_output(&mut self, output: &Output<A>) {
         // Writing to a hash cannot fail.
         let _ = write!(self.trace, "{output:?}");
+
         match output {
             Output::Request { id, to, request } => {
                 // A node pings itself only if the application wants it.

@@ -178,14 +178,18 @@ impl ConfigBuilder {
             max_frame,
             ..
         } = self;
+
         if !FRAME_SIZES.contains(&max_frame) {
             return Err(ConfigError::MaxFrame);
         }
+
+        // A record of the maximum size must fit into a single frame, including all headers.
         let max = max_frame - packet::OVERHEAD - RECORD_FRAMING - MAX_RECORD_OVERHEAD;
         let max_value = self.max_value.unwrap_or(max);
         if max_value > max {
             return Err(ConfigError::MaxValue { max });
         }
+
         if !(1..=MAX_CLOSER).contains(&k.into()) {
             return Err(ConfigError::K);
         }
@@ -198,6 +202,7 @@ impl ConfigBuilder {
         if let Some(id) = self.duplicate_type {
             return Err(ConfigError::DuplicateType(id));
         }
+
         let parameters = Parameters {
             k,
             max_ttl,
@@ -213,6 +218,7 @@ impl ConfigBuilder {
             optional_classes: rules.types.classes(),
             ..RawConfig::for_network(&parameters)
         });
+
         Ok(Config {
             core,
             codec: Codec::new(rules, self.scope),

@@ -50,10 +50,14 @@ impl<A> Pages<A> {
 
         let (read, window) = match request {
             Request::FindValue(query) => (Some(query), WINDOW),
-            // A receiver limits the offers for which it fetches values concurrently.
+            // Send OFFERs one at a time, because the receiver limits how many it handles
+            // concurrently.
             Request::Offer { .. } => (None, 1),
             _ => (None, WINDOW),
         };
+
+        // Split the request so that each part fits into a frame. For a COMPARE, the size of the
+        // response is what limits a part.
         let unsent = match request {
             Request::Store {
                 entries,
@@ -78,6 +82,7 @@ impl<A> Pages<A> {
                 .collect(),
             request => [request].into(),
         };
+
         Self {
             read,
             window,

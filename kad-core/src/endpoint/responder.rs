@@ -87,11 +87,17 @@ impl<A: EncodeAddress> Responder<A> {
         if self.peers.is_address_banned(now.monotonic, &from) {
             return None;
         }
+
+        // Source addresses can be spoofed, so the sender must first echo a token to prove its
+        // address.
         let address = address_bytes(&from)?;
         if let Err(token) = self.tokens.check(now.monotonic, &address, token) {
             out.transmit(from, Packet::Retry { id, token });
             return None;
         }
+
+        // Answer a retransmitted request from the cache, a limited number of times. The cache entry
+        // is `None` while the core is still working on the request.
         let hash = request_hash(message)?;
         let digest = (hash, address);
         if let Some(answer) = self.answers.get_mut(&digest) {
@@ -103,9 +109,12 @@ impl<A: EncodeAddress> Responder<A> {
             out.transmit(from, Packet::Response { id, message });
             return None;
         }
+
+        // Never execute a replayed request, even if its response is no longer cached.
         if self.tokens.was_executed(hash) {
             return None;
         }
+
         match self
             .datagrams
             .decode_with_token(now, message, from.clone(), Some(token))
@@ -122,10 +131,12 @@ impl<A: EncodeAddress> Responder<A> {
                     self.datagrams.discard(reply_to);
                     return None;
                 }
+
                 let target = fit::target_of(&request);
                 self.answers.insert(digest.clone(), None);
                 self.pending
                     .insert(reply_to, Pending { id, digest, target });
+
                 let client_mode = client_mode || access == Access::Client;
                 Some(Input::Request {
                     from,

@@ -7,7 +7,8 @@
 //! 2. by the driver, if the frame cannot be decoded (`kad-node/dht/src/engine/rpc.rs`);
 //! 3. by [`Kademlia::rejection`]. Like the driver, it answers with a [`Rejection`].
 //!
-//! Otherwise each record gets a [`Verdict`] from the first of these that refuses it:
+//! Otherwise each record passes through the following stages. The first stage that refuses the
+//! record determines its [`Verdict`]:
 //!
 //! 1. verification, before the core sees the record;
 //! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored
@@ -43,26 +44,28 @@ use crate::{
     Address, Contact, Instant, Key, Kind, NetworkKind, Now, ReplyId, StoreOp, StoreReply, Verdict,
 };
 
-/// A node is not near a key if 8 times k nodes are expected to be closer.
+/// A node can be too far from a key only if more than this many times k nodes are expected to be
+/// closer.
 const NOT_NEAR_FACTOR: u64 = 8;
 
-/// And at least 64, because with a small k chance alone explains holders that far away.
+/// The lower bound for `NOT_NEAR_FACTOR * k`. With a small k, a legitimate holder can be that far
+/// from the key by chance.
 const NOT_NEAR_MIN_RANK: u64 = 64;
 
-/// OFFERs that are carried out at a time. Each may have 1 MiB of values in memory.
+/// The maximum number of OFFERs handled concurrently. Each can hold 1 MiB of values in memory.
 const MAX_OFFERS: usize = 64;
 
-/// OFFERs of one peer that are carried out at a time. A publisher sends one for each chunk in
-/// flight.
+/// The maximum number of concurrent OFFERs from one peer. A publisher sends one OFFER for each
+/// chunk in flight.
 const MAX_OFFERS_PER_PEER: usize = MAX_OFFERS / 2;
 
 impl<A: Address> Kademlia<A> {
-    /// Why a request is refused as a whole, if it is.
+    /// Returns the reason to reject the whole request, if there is one.
     pub(super) fn rejection(&self, from: &Contact<A>, request: &Request) -> Option<Rejection> {
         let malformed_unless = |is_valid: bool| (!is_valid).then_some(Rejection::Malformed);
         match request {
-            // Also a PING, as a PONG is a sign of server mode. The peer removes this node from its
-            // table.
+            // A client rejects even a PING, because a PONG would signal server mode. The rejection
+            // makes the peer remove this node from its routing table.
             _ if self.client_mode => Some(Rejection::ClientMode),
             Request::Ping | Request::FindNode { .. } | Request::Call(_) => None,
             _ if self.is_store_busy(from) => Some(Rejection::Busy),
@@ -80,7 +83,8 @@ impl<A: Address> Kademlia<A> {
             Request::Compare { parts } if is_shared_set(parts) => {
                 malformed_unless(is_valid_comparison(parts))
             }
-            // A leaving node completes the transfers that it has begun.
+            // This checks `config.stores` instead of `takes_records`, so that a node that is
+            // leaving can finish handing over its records.
             Request::Fetch { segment, .. }
                 if !self.config.stores && segment.replicas != ReplicaClass::Shared =>
             {
@@ -109,6 +113,7 @@ impl<A: Address> Kademlia<A> {
             let requesters = self.store_ops.values().map(PendingStoreOp::requester);
             return !is_within_quota(requesters, Source::of(from), capacity);
         }
+
         self.store_ops.len() >= capacity
     }
 
@@ -129,6 +134,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
+    /// Passes the admitted entries of a STORE to the store. `on_stored` builds the response once
+    /// the store has replied.
     pub(super) fn on_store_request(
         &mut self,
         from: &Contact<A>,
@@ -136,7 +143,8 @@ impl<A: Address> Kademlia<A> {
         mut entries: Vec<StoreEntry>,
         is_passed_on: bool,
     ) {
-        // A private network still repairs the permanent pairs that it has from its time as a cluster.
+        // Only a cluster accepts new permanent pairs. Repairs are exempt, because a private network
+        // that used to be a cluster still has permanent pairs to maintain.
         if self.config.network_kind != NetworkKind::Cluster && !is_passed_on {
             refuse_permanent(&mut entries);
         }
@@ -150,10 +158,13 @@ impl<A: Address> Kademlia<A> {
                 && entries.iter().any(|entry| entry.expected.is_some()),
             target: entries.iter().find_map(StoreEntry::key),
         };
+
         let mut writes = Vec::with_capacity(entries.len());
         for (index, entry) in entries.into_iter().enumerate() {
             match self.admit(&entry, source, &pending.admitted, size, self.now.monotonic) {
                 Ok(slot) => {
+                    // The other holders may be asked to fetch this value from here, so allow for
+                    // that.
                     if let (Kind::Immutable, Ok(record)) = (slot.kind, &entry.record) {
                         let replicas = self.config.replicas(record.replicas());
                         self.forwarding
@@ -166,10 +177,12 @@ impl<A: Address> Kademlia<A> {
                 Err(verdict) => pending.verdicts[index] = verdict,
             }
         }
+
         if writes.is_empty() {
             let response = self.store_response(from, pending.verdicts, pending.target);
             return self.respond(reply_to, response);
         }
+
         let purpose = Purpose::Serve(from.clone(), reply_to, Deferred::Store(pending));
         let quota = if is_passed_on {
             Source::passed_on_by(from)
@@ -192,11 +205,13 @@ impl<A: Address> Kademlia<A> {
         if let Some(refusal) = entry.refusal {
             return Err(refusal);
         }
+
         let record = entry
             .record
             .as_ref()
             .map_err(|&error| Verdict::Refused(error))?;
         self.admit_key(record.key(), size)?;
+
         let slot = record.slot();
         if slot.kind == Kind::Immutable {
             return Ok(slot);
@@ -225,15 +240,16 @@ impl<A: Address> Kademlia<A> {
     /// would find. A node that is too far and holds an older version does not get the newer one,
     /// but no lookup of the record asks it.
     ///
-    /// Lookups of writers differ a little, and a record may be for a node that replaces a holder.
-    /// So both must hold:
+    /// The check is lenient, because writers' lookups differ slightly and this node may be standing
+    /// in for a holder. A node is only too far if both conditions hold:
     ///
-    /// - In the smallest likely network (`size`), 8 k nodes are expected to be closer. So a network
-    ///   of fewer nodes refuses nothing, and neither does a node without samples of the size. A
-    ///   writer that defends a key against Sybil nodes (`routing/density/sybil_defence.rs`) is
-    ///   refused only if its own estimate is an eighth of `size`.
-    /// - This node knows k live storing contacts that are closer, in an open network in k wide
-    ///   subnets. So a network that has shrunk keeps its holders.
+    /// - Even at the lower bound of the network size (`size`), more than 8 k nodes are expected to
+    ///   be closer. Nothing is therefore refused in a smaller network, or without a size estimate.
+    ///   A writer that defends a key against Sybil nodes (`routing/density/sybil_defence.rs`) is
+    ///   only refused if its own estimate is as low as an eighth of `size`.
+    /// - This node knows k live storing contacts that are closer. In an open network, they must be
+    ///   in k different wide subnets (IPv4 /16, IPv6 /32). This keeps holders accepting records
+    ///   after the network has shrunk.
     fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
         let own = self.local_id().distance(key);
         let k = self.config.k;
@@ -244,6 +260,7 @@ impl<A: Address> Kademlia<A> {
         {
             return false;
         }
+
         let closest = self
             .table
             .closest_storing(key, k.saturating_mul(2), &mut self.scratch);
@@ -254,7 +271,7 @@ impl<A: Address> Kademlia<A> {
         holders::count_wide(closer, self.config.network_kind) >= k
     }
 
-    /// The store has decided about the admitted entries of a STORE.
+    /// Builds the response to a STORE from the store's verdicts on the admitted entries.
     pub(super) fn on_stored(
         &mut self,
         from: &Contact<A>,
@@ -270,12 +287,14 @@ impl<A: Address> Kademlia<A> {
                 verdict
             };
 
-            // Immutable values have one version, and any number of peers may extend their TTL.
+            // Immutable values are not rate limited: they have only one version, and any number of
+            // peers may extend their TTL.
             if verdict == Verdict::Stored && slot.kind != Kind::Immutable {
                 self.write_limits
                     .record(slot, Source::of(from), self.now.monotonic);
             }
         }
+
         self.store_response(from, pending.verdicts, pending.target)
     }
 
@@ -284,6 +303,7 @@ impl<A: Address> Kademlia<A> {
         if !self.may_start_offer(&from) {
             return self.extend_offered(from, reply_to, &entries);
         }
+
         let size = self.density().lower_bound();
         let mut values = Vec::with_capacity(entries.len());
         for Offered {
@@ -293,12 +313,14 @@ impl<A: Address> Kademlia<A> {
         } in entries
         {
             let refusal = self.admit_key(key, size).err();
+            // Only fetch from holders that are live contacts in the routing table.
             let holders = holders.into_iter().take(MAX_OFFER_HOLDERS);
             let holders =
                 holders.filter_map(|id| self.table.get(id).filter(|entry| entry.failures == 0));
             let holders = holders.map(|entry| entry.contact.clone()).collect();
             values.push(OfferedValue::new(key, expiry, holders, refusal));
         }
+
         let task = IncomingOffer {
             from,
             reply_to,
@@ -307,9 +329,12 @@ impl<A: Address> Kademlia<A> {
         self.start(None, Task::IncomingOffer(task), None);
     }
 
-    /// Answers an OFFER without fetching: values that this node lacks are wanted. After a rejection
-    /// the publisher would choose a node that is not one of the closest, and a publisher that only
-    /// republishes has no bytes to send.
+    /// Answers an OFFER without fetching, because too many OFFERs are in progress. Values that this
+    /// node holds get their TTL extended, and the rest get [`Verdict::Wanted`].
+    ///
+    /// Rejecting the OFFER would make the publisher pick a node that is not among the closest.
+    /// Asking for every value would not work either, because a publisher that only extends a TTL
+    /// has no bytes to send.
     fn extend_offered(&mut self, from: Contact<A>, reply_to: ReplyId, entries: &[Offered]) {
         let size = self.density().lower_bound();
         let mut pending = PendingStore {
@@ -318,6 +343,7 @@ impl<A: Address> Kademlia<A> {
             admitted: Vec::new(),
             target: entries.first().map(|offered| offered.key),
         };
+
         let mut values = Vec::new();
         for (index, &Offered { key, expiry, .. }) in entries.iter().enumerate() {
             match self.admit_key(key, size) {
@@ -329,6 +355,7 @@ impl<A: Address> Kademlia<A> {
                 Err(verdict) => pending.verdicts[index] = verdict,
             }
         }
+
         let source = Source::of(&from);
         let purpose = Purpose::Serve(from, reply_to, Deferred::Store(pending));
         self.ask_store(purpose, StoreOp::ExtendTtl { values, source });
@@ -364,6 +391,7 @@ impl<A: Address> Kademlia<A> {
             self.stats.records_stored += u64::from(verdict.is_acknowledgement());
             self.stats.refused.count(verdict);
         }
+
         let closer = target.map_or_else(Vec::new, |target| self.closer(target, from));
         Response::Stored { verdicts, closer }
     }

@@ -1,5 +1,9 @@
-//! Many puts in one command. Each record has a put of its own, with the steps and the result of a
-//! single put. The batch only sends their first versions together (`replication/publish.rs`).
+//! Runs many puts as one command.
+//!
+//! Each record gets its own put, with the same steps and result as a standalone put. The batch
+//! collects the first write of each put and sends them together in one *shared query*
+//! (`replication/publish.rs`). Reads, retries and writes that cannot be shared run as *single
+//! queries*, a limited number at a time.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -13,12 +17,11 @@ use crate::replication::BulkWrite;
 use crate::replication::replicas::Payload;
 use crate::{Address, Event, Instant, QueryId};
 
-/// The most concurrent queries of single puts in a batch: reads, retries, and records that need a
-/// lookup of their own.
+/// The maximum number of concurrent single queries in a batch.
 const MAX_SINGLE_QUERIES: usize = 16;
 
-/// The fewest records that share a query. The lookup of a region takes as many requests as two
-/// single writes, and more round trips.
+/// The minimum number of records for a shared query. Looking up a region of the key space takes as
+/// many requests as two single writes, and more round trips.
 const MIN_SHARED: usize = 4;
 
 #[derive(Debug)]
@@ -27,7 +30,7 @@ pub(super) struct Batch<A> {
     /// The puts, whose ids ascend in the order of the drafts.
     puts: Vec<QueryId>,
     results: BTreeMap<QueryId, Result<Written<A>, PutError>>,
-    /// The puts whose first version the shared query still waits for.
+    /// The puts that have yet to produce their first write. The shared query waits for them.
     preparing: BTreeSet<QueryId>,
     /// The writes for the shared query.
     shared: Vec<(QueryId, Write)>,
@@ -44,13 +47,14 @@ impl<A> Batch<A> {
         self.puts.iter().copied()
     }
 
-    /// Takes the next query of a put.
+    /// Adds a put's next query to the shared query if possible, and queues it separately otherwise.
     pub(super) fn queue(&mut self, put: QueryId, query: Action) {
         let Action::Send(write) = query else {
             return self.queued.push_back((put, query));
         };
 
-        // The shared query has no compare-and-swap, and treats all its records alike.
+        // The shared query does not support compare-and-swap, and uses one set of options for all
+        // of its records.
         let is_first = self.preparing.remove(&put);
         let is_like = |(_, other): &(QueryId, Write)| bulk_options(other) == bulk_options(&write);
         if is_first && write.expected.is_none() && self.shared.first().is_none_or(is_like) {
@@ -76,11 +80,13 @@ impl<A> Batch<A> {
             return Some(BatchStep::Finish);
         }
 
+        // With too few records, single writes are cheaper than a shared query.
         if self.preparing.is_empty() && self.shared.len() < MIN_SHARED {
             let writes = self.shared.drain(..);
             self.queued
                 .extend(writes.map(|(put, write)| (put, Action::Send(write))));
         }
+
         if !self.is_sent
             && self.preparing.is_empty()
             && let Some((_, first)) = self.shared.first()
@@ -152,7 +158,8 @@ impl<A: Address> Kademlia<A> {
         for (put, draft) in puts.into_iter().zip(drafts) {
             self.start_put(put, draft, options, writer.clone(), Some(id));
 
-            // The earlier put may be in this batch, so the shared query must not wait for this put.
+            // If this put is queued behind another put of the same batch, making the shared query
+            // wait for it would deadlock.
             if self.operations.is_behind_another(put)
                 && let Some(batch) = self.operations.batches.get_mut(&id)
             {
@@ -193,6 +200,7 @@ impl<A: Address> Kademlia<A> {
             return;
         };
         batch.stats.add(sent.stats);
+
         let writes = mem::take(&mut batch.shared).into_iter();
         let replies = &mut self.operations.replies;
 
@@ -202,6 +210,7 @@ impl<A: Address> Kademlia<A> {
                 return replies.extend(writes.map(|(put, _)| (put, Reply::Sent(Err(error)))));
             }
         };
+
         for ((put, write), placement) in writes.zip(placements) {
             if placement.needs_lookup {
                 batch.queued.push_back((put, Action::Send(write)));
@@ -215,6 +224,7 @@ impl<A: Address> Kademlia<A> {
         let Some(mut batch) = self.operations.batches.remove(&id) else {
             return;
         };
+
         batch.stats.elapsed = self.now.monotonic.since(batch.started);
         self.emit(Event::WrittenMany(Finished {
             query: id,

@@ -88,8 +88,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer has answered: it may enter the table, or its entry is refreshed. `stores` is what its
-    /// response says about storing records.
+    /// Adds a peer that has answered to the routing table, or refreshes its entry. `stores` is
+    /// whether the peer stores records, if its response says so.
     pub(super) fn add_contact(
         &mut self,
         contact: &Contact<A>,
@@ -97,12 +97,15 @@ impl<A: Address> Kademlia<A> {
         stores: Option<bool>,
     ) {
         self.liveness.mark_alive(contact, self.now.monotonic);
-        // Otherwise lookups would skip the closest nodes for minutes, and writes would succeed at
-        // the wrong holders.
+
+        // A response after a long run of failures suggests that this node was offline, not its
+        // peers. Forget those failures, or lookups would skip the closest nodes for minutes and
+        // writes would succeed at the wrong holders.
         if core::mem::take(&mut self.consecutive_failures) >= OUTAGE_FAILURES {
             self.liveness.clear_failed_contacts();
             self.recovered_at = self.now.monotonic + OUTAGE_AFTERMATH;
         }
+
         let was_empty = self.table.is_empty();
         let had_stored = self.table.get(contact.id).map(|entry| entry.stores);
         let inserted = self.table.on_response(self.now.monotonic, contact, rtt);
@@ -110,6 +113,7 @@ impl<A: Address> Kademlia<A> {
             self.table.set_stores(contact.id, stores);
         }
 
+        // In a full bucket, a peer that stores records can displace a contact that does not.
         if stores == Some(true)
             && matches!(inserted, InsertResult::Waiting { .. })
             && let Some(out) = self.table.promote_storing(contact.id)
@@ -117,6 +121,7 @@ impl<A: Address> Kademlia<A> {
             self.report_removed(out);
             return self.report_added(contact.clone());
         }
+
         match inserted {
             InsertResult::Updated if had_stored == Some(false) && stores == Some(true) => {
                 self.membership.on_present(contact.id);
@@ -132,6 +137,8 @@ impl<A: Address> Kademlia<A> {
                 self.report_removed(out);
                 self.report_added(contact.clone());
             }
+            // The bucket is full. Ping its least recently seen contact if that contact has been
+            // idle for long, so that a dead contact makes way (Kademlia paper, section 2.2).
             InsertResult::Waiting { probe: Some(old) } => {
                 let last_seen = self.table.get(old.id).map(|entry| entry.last_seen);
                 if last_seen.is_some_and(|last_seen| {

@@ -70,7 +70,8 @@ impl<A: Address> Kademlia<A> {
             .unwrap_or(Dial::Now)
     }
 
-    /// Whether one host may be dialled for one referrer; the referrer `None` is this node itself.
+    /// Whether a host may be dialled on behalf of `referrer`, the subnet that returned the contact.
+    /// `None` stands for this node itself.
     fn may_dial_host(
         &self,
         subnets: &Subnets,
@@ -97,11 +98,15 @@ impl<A: Address> Kademlia<A> {
         if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(NARROW) >= MAX_FAILURES_PER_SUBNET {
             return Dial::Never;
         }
+
+        // Sharing a dial that is already in progress adds no load.
         if is_dialled {
             return Dial::Now;
         }
 
-        // Each waiting query repeats this scan for each of its candidates, so it ends at the limit.
+        // Count the distinct contacts being dialled in this subnet, and at this host for this
+        // referrer. Stop as soon as a limit is reached, because every waiting query repeats this
+        // scan for each of its candidates.
         let mut in_subnet = Vec::new();
         let mut at_host = Vec::new();
         for request in self.requests.values() {
@@ -113,6 +118,7 @@ impl<A: Address> Kademlia<A> {
             {
                 continue;
             }
+
             if !in_subnet.contains(&other) {
                 in_subnet.push(other);
             }
@@ -123,6 +129,7 @@ impl<A: Address> Kademlia<A> {
                 return Dial::Later;
             }
         }
+
         Dial::Now
     }
 }

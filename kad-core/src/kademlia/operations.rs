@@ -1,8 +1,9 @@
-//! Runs puts and gets (`operation.rs`): lets them wait for their turn, carries out their actions,
-//! and reports their results.
+//! Runs the put and get state machines (`operation.rs`): queues them until they may begin, performs
+//! their actions, and reports their results.
 //!
-//! The queries of an operation have the id of the operation. Their results wait in a queue until
-//! the input has been handled, so an operation never advances in the middle of a query.
+//! A query started by an operation uses the operation's id, which is how its result is routed back.
+//! Results are queued until the current input has been handled, so an operation never advances
+//! while a query is being updated.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -29,9 +30,9 @@ use crate::{Address, Config, Duration, Event, Instant, Kind, QueryError, QueryId
 pub(super) struct Operations<A> {
     running: BTreeMap<QueryId, Box<Operation<A>>>,
     pub(super) batches: BTreeMap<QueryId, Batch<A>>,
-    /// The puts of each slot in the order of their commands. Only the first may begin.
+    /// The queue of puts for each slot, in submission order. Only the first put in a queue may run.
     turns: BTreeMap<Slot, VecDeque<QueryId>>,
-    /// At most one reply for each operation.
+    /// Replies waiting to be delivered, at most one per operation.
     pub(super) replies: VecDeque<(QueryId, Reply<A>)>,
     pub(super) versions: VersionCache,
     limits: WriteLimits,
@@ -41,7 +42,7 @@ pub(super) struct Operations<A> {
 struct Operation<A> {
     machine: Machine<A>,
     phase: Phase,
-    /// The batch of a put that is one of many.
+    /// The batch that this put belongs to, if any.
     batch: Option<QueryId>,
     started: Instant,
     /// The cost of its queries so far.
@@ -56,13 +57,13 @@ enum Machine<A> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The read of an immutable value has begun during the join, as any replica is as good as a
-    /// quorum. If it finds nothing, it waits and begins again.
+    /// Reading an immutable value while the node is still joining, which is safe because any one
+    /// replica is enough. If the read finds nothing, it is repeated after the join.
     Early,
-    /// It waits for the join, or for earlier puts of its slot.
+    /// Waiting for the node to join, or for earlier puts to the same slot.
     Waiting,
     Running,
-    /// It runs, and waits for the clock of a contact.
+    /// Started, but waiting for a contact to report its clock.
     AwaitingClock,
 }
 
@@ -122,8 +123,8 @@ impl<A: Address> Operations<A> {
 }
 
 impl<A: Address> Kademlia<A> {
-    /// Whether a put of this slot has not ended. Puts of immutable values without a lease do not
-    /// count.
+    /// Whether a put to this slot is queued or running. Puts of immutable values without a lease do
+    /// not count.
     #[must_use]
     pub fn is_writing(&self, slot: &Slot) -> bool {
         self.operations.turns.contains_key(slot)
@@ -178,6 +179,7 @@ impl<A: Address> Kademlia<A> {
             started: self.now.monotonic,
             stats: QueryStats::default(),
         };
+
         if let Some(slot) = operation.exclusive_slot() {
             self.operations.turns.entry(slot).or_default().push_back(id);
         }
@@ -185,7 +187,7 @@ impl<A: Address> Kademlia<A> {
         self.try_begin(id);
     }
 
-    /// Begins a waiting operation, if the node has joined and no earlier put has its slot.
+    /// Begins a waiting operation if the node has joined and no earlier put is using the same slot.
     fn try_begin(&mut self, id: QueryId) {
         let has_joined = self.poll_joined();
         let is_behind_another = self.operations.is_behind_another(id);
@@ -201,7 +203,7 @@ impl<A: Address> Kademlia<A> {
             return self.timers.set(Timer::Operation(id), deadline);
         }
 
-        // The earlier puts end by their own deadlines.
+        // Waiting behind other puts needs no timeout, because those puts have their own deadlines.
         self.timers.clear(Timer::Operation(id));
         if !is_behind_another {
             operation.phase = Phase::Running;
@@ -217,11 +219,12 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The pause of an operation is over, or its wait for the join has reached its deadline.
+    /// Resumes an operation after a pause, or fails it if it has timed out waiting for the join.
     pub(super) fn on_operation_timer(&mut self, id: QueryId) {
         let Some(operation) = self.operations.running.get(&id) else {
             return;
         };
+
         match (operation.phase, &operation.machine) {
             (Phase::Waiting, Machine::Get(_)) => self.end_get(id, Err(QueryError::StillJoining)),
             (Phase::Waiting, Machine::Put(_)) => {
@@ -249,6 +252,7 @@ impl<A: Address> Kademlia<A> {
         let Some(operation) = self.operations.running.get_mut(&id) else {
             return;
         };
+
         operation.stats.add(stats);
         self.operations.replies.push_back((id, reply));
         if let Some(batch) = operation
@@ -276,6 +280,7 @@ impl<A: Address> Kademlia<A> {
         let Some(operation) = self.operations.running.get_mut(&id) else {
             return;
         };
+
         let batch = operation.batch;
         let mut cx = Context {
             now: self.now,
@@ -290,7 +295,8 @@ impl<A: Address> Kademlia<A> {
         };
 
         let action = match &mut operation.machine {
-            // A put restores no version, as it replaces the version that it has read.
+            // A put ignores `cx.restore`, because it is about to replace the version that it has
+            // read.
             Machine::Put(put) => match put.advance(reply, &mut cx) {
                 Step::Do(action) => action,
                 Step::Done(result) => return self.end_put(id, result),
@@ -307,6 +313,7 @@ impl<A: Address> Kademlia<A> {
             }
         };
 
+        // A batch schedules the queries of its puts, so that it can combine and limit them.
         match (
             action,
             batch.and_then(|id| self.operations.batches.get_mut(&id)),
@@ -334,6 +341,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn end_get(&mut self, id: QueryId, result: Result<Found<A>, QueryError>) {
+        // A read that found nothing during the join may have missed the holders, so it runs again.
         let has_value = result.as_ref().is_ok_and(|found| !found.records.is_empty());
         if let Some(operation) = self.operations.running.get_mut(&id)
             && operation.phase == Phase::Early
@@ -379,7 +387,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn cancel_operation(&mut self, id: QueryId) {
         let operation = self.operations.running.get(&id);
         if operation.is_some_and(|operation| operation.batch.is_some()) {
-            // The driver was never given this id.
+            // A put within a batch has an internal id, so the driver cannot cancel it individually.
             return;
         }
 

@@ -57,12 +57,16 @@ impl<A: Address> Kademlia<A> {
         ids.filter(|&id| !self.operations.contains(id)).count() + self.operations.commands()
     }
 
+    /// Starts the query or operation for a command from the application.
     pub(super) fn on_command(&mut self, id: QueryId, command: Command<A>) {
         if self.running_commands() >= self.config.max_queries {
             return self.emit(too_many(id, &command));
         }
+
         let k = self.config.k;
         let alpha = self.config.alpha;
+        // Most commands map to a task and an optional lookup, which are started at the end. Reads
+        // and writes have their own entry points and return early.
         let (task, lookup) = match command {
             Command::FindNode { target } => {
                 let lookup = self.node_lookup(target, alpha);
@@ -99,6 +103,7 @@ impl<A: Address> Kademlia<A> {
                     Some(self.lookup(key, k, alpha)),
                 )
             }
+
             Command::Get {
                 key,
                 kind,
@@ -168,6 +173,8 @@ impl<A: Address> Kademlia<A> {
                     },
                 );
             }
+
+            // Joining, requests to a single peer, and maintenance.
             Command::Bootstrap { mut contacts } => {
                 contacts.truncate(MAX_SEEDS);
                 self.on_bootstrap_started(&contacts);
@@ -199,6 +206,7 @@ impl<A: Address> Kademlia<A> {
                 None,
             ),
         };
+
         self.start(Some(id), task, lookup);
     }
 
@@ -325,6 +333,7 @@ impl<A: Address> Kademlia<A> {
         self.update_cluster_size(handle);
         self.suspend_slow_subnets(handle);
         self.report_quorum(handle);
+
         while let Some(query) = self.queries.get_mut(handle) {
             match query.next() {
                 QueryAction::Ask(contact, request) => self.ask_peer(handle, contact, request),
@@ -365,7 +374,8 @@ impl<A: Address> Kademlia<A> {
                 QueryAction::AnnounceJoined => self.announce_joined(handle),
                 QueryAction::NextBucket => match self.next_bucket(handle) {
                     Some(bucket) => {
-                        // It ends at the first node of the bucket.
+                        // The lookup ends at the first node that it finds in the bucket, so ask one
+                        // peer at a time.
                         let mut lookup = self.bucket_lookup(bucket);
                         lookup.set_sequential(true);
                         self.queries[handle].lookup = Some(lookup);
@@ -375,6 +385,9 @@ impl<A: Address> Kademlia<A> {
                 QueryAction::ProbePart(defence) => {
                     self.stats.sybil_defences += u64::from(defence.is_first_part());
                     self.queries[handle].stats.met_sybil_cluster = true;
+
+                    // Look up the next part of the key space around a Sybil cluster. Carry over the
+                    // measured delays, so that slow subnets don't have to be detected again.
                     let target = defence.random_target(&mut self.rng);
                     let mut lookup = self.write_lookup(target, self.config.k);
                     if let Some(previous) = self.queries[handle].lookup.take() {
@@ -396,6 +409,8 @@ impl<A: Address> Kademlia<A> {
                 }
                 QueryAction::AddKnownNodes => self.add_known_nodes(handle),
                 QueryAction::Wait => return self.schedule_slow_subnet_check(handle),
+                // A query that lacks votes may still ask the subnets that it skipped as slow, or
+                // check whether its cluster has shrunk.
                 QueryAction::Finish if self.resume_slow_subnets(handle) => {}
                 QueryAction::Finish if self.waits_for_recount(handle) => return,
                 QueryAction::Finish => return self.finish(handle),

@@ -1,10 +1,13 @@
-//! When a repair runs. It fetches the records that this node should hold
-//! (`replication/anti_entropy.rs`), and then sends the replicas that other nodes lack
-//! (`replication/census.rs`).
+//! Schedules repairs and runs their two phases.
 //!
-//! A repair starts when the node has joined and filled its buckets, once in each repair interval,
-//! and on request. In a small cluster it also starts when a node arrives or
-//! departs. A repair that was interrupted continues, after pauses that grow.
+//! A repair first *fetches* the records that this node should hold but lacks
+//! (`replication/anti_entropy.rs`). It then takes a *census*, which sends this node's records to
+//! the peers that should hold them but do not (`replication/census.rs`). In an open network, most
+//! repairs skip the census.
+//!
+//! A repair starts once the node has joined and filled its buckets, then once per repair interval,
+//! and on request. In a small trusted network it also starts when a node arrives or departs. Only
+//! one repair runs at a time. An incomplete repair is retried after a delay.
 
 use alloc::vec::Vec;
 
@@ -19,48 +22,55 @@ use crate::query::{Query, Task};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner, holders};
 use crate::{Address, Duration, Event, NetworkKind, Stats, StoreOp, StoreReply};
 
-/// In an open network, each half of a repair ends after this time, and a fetch continues with other
-/// peers. Peers that send one useless record every few seconds could otherwise keep this node from
-/// the others.
+/// Time limit for each phase of a repair in an open network, unless this node is leaving. A fetch
+/// that times out continues with other peers. Without the limit, peers that send one useless record
+/// every few seconds could keep this node from ever asking another peer.
 pub(super) const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The delay of a repair after a node has arrived, so that nodes which start together cause one
-/// repair.
+/// Delay between the arrival of a node and the resulting repair, so that nodes that start together
+/// cause a single repair.
 const ARRIVAL_DELAY: Duration = Duration::from_secs(1);
 
-/// After a node has departed, its replicas are replaced within this part of the repair interval, 5
-/// min by default. A restart takes less, and moves no records.
+/// The repair interval divided by this number is the delay between the departure of a node and the
+/// resulting repair: 5 min by default. A restart takes less time, so it moves no records.
 const DEPARTURE_DIVISOR: u32 = 12;
 
-/// A repair that failed without progress is repeated after this part of the repair interval, 1 min
-/// by default.
+/// The repair interval divided by this number is the delay before retrying a repair that failed
+/// without progress: 1 min by default.
 const RETRY_DIVISOR: u32 = 60;
 
 /// The time from the start of an interrupted repair to its continuation. It doubles with each
 /// interruption, so that peers which send one record and fail cannot keep this node busy.
 const FIRST_CONTINUATION_DELAY: Duration = Duration::from_secs(1);
 
-/// The delay of a repair after a peer was excluded, in which other nodes can exclude it too.
+/// Delay between the exclusion of a peer and the resulting repair. It gives other nodes time to
+/// exclude the peer too.
 const EXCLUSION_DELAY: Duration = Duration::from_secs(10);
 
 impl<A: Address> Kademlia<A> {
-    /// Starts a repair, now or after the running one. A node that is joining waits: until its
-    /// buckets are filled, it would fetch the records of the nodes that it does not know yet.
+    /// Starts a repair, or defers it if another repair is running or the node is still joining.
+    ///
+    /// Until its buckets are filled, a node overestimates its part of the key space, and would
+    /// fetch records that belong on nodes it has not discovered yet.
     pub(super) fn repair(&mut self) {
         self.replication.is_repair_requested =
             self.is_joining() || self.queries.values().any(Query::is_repair);
         if self.replication.is_repair_requested {
             return;
         }
+
         self.stats.repairs += 1;
         self.replication.repair_started = self.now.monotonic;
         self.replication.has_made_progress = false;
         self.check_storing_nodes();
+
+        // A node that stores nothing for its peers has nothing to fetch.
         if self.holder_id().is_none() {
             self.replication.has_fetched_all = true;
             self.stats.left_to_fetch = 0;
             return self.restore();
         }
+
         let mut planner = Planner {
             table: &self.table,
             scratch: &mut self.scratch,
@@ -74,8 +84,8 @@ impl<A: Address> Kademlia<A> {
         self.start(None, Task::AntiEntropy(task), None);
     }
 
-    /// Starts a repair that the application waits for: buckets that are left are filled at full
-    /// speed.
+    /// Starts a repair that the application is waiting for. If the node is still joining, its
+    /// remaining buckets are filled at full speed so that the repair can start sooner.
     pub(super) fn repair_urgently(&mut self) {
         if self.is_joining() {
             self.maintenance.hurry(self.now.monotonic);
@@ -87,6 +97,7 @@ impl<A: Address> Kademlia<A> {
                 self.advance(refresh);
             }
         }
+
         self.repair();
     }
 
@@ -120,8 +131,10 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// These repairs are as far apart as retries, as a peer can have itself excluded again and again
-    /// by changing its metadata.
+    /// Schedules a repair with a census because a peer was excluded.
+    ///
+    /// These repairs are limited to one per retry delay, because a peer can get itself excluded
+    /// repeatedly by changing its metadata.
     pub(super) fn repair_after_exclusion(&mut self) {
         let now = self.now.monotonic;
         let earliest = now.after(EXCLUSION_DELAY);
@@ -131,32 +144,36 @@ impl<A: Address> Kademlia<A> {
             Some(previous) => earliest.max(previous.after(pause)),
             None => earliest,
         };
+
         self.replication.exclusion_repair_at = Some(at);
         self.replication.request_census();
         self.repair_after(at.since(now));
     }
 
-    /// Whether any contact may hold records of this node. In a larger network, contacts change all
-    /// the time.
+    /// Whether the network is trusted and so small that any contact may hold replicas of this
+    /// node's records. Only then do arrivals and departures trigger a repair, because the contacts
+    /// in a larger network change all the time.
     fn is_small_cluster(&self) -> bool {
         let storing = self.table.contacts().filter(|entry| entry.stores);
         self.config.network_kind.is_trusted() && storing.count() < holders::reach(self.config.k)
     }
 
-    /// The first half of a repair has ended.
+    /// Records the result of the fetch phase and moves on to the census.
     pub(super) fn on_fetched(&mut self, task: &AntiEntropy<A>) {
         if task.is_complete() && !self.table.is_empty() {
             self.join.records = Records::Fetched;
         }
+
         self.replication.has_repaired |= task.is_useful();
         self.replication.has_fetched_all = task.is_complete();
         self.replication.has_made_progress = task.transferred() > 0;
         self.stats.records_pulled += task.transferred();
         self.stats.left_to_fetch = task.left_to_fetch();
+
         self.restore();
     }
 
-    /// Starts the second half of a repair, if it is due.
+    /// Starts the census phase of a repair, or ends the repair if no census is due.
     fn restore(&mut self) {
         let is_due = self
             .replication
@@ -193,13 +210,17 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn on_census(&mut self, task: &Census<A>) {
-        // A former holder of a permanent pair gets no updates, and would keep the old value for good.
+        // Read the newer versions of the key-value pairs that the census found outdated. A node
+        // that has dropped out of a pair's replica set gets no updates, so it would otherwise keep
+        // the old value of a permanent pair forever.
         if self.config.network_kind == NetworkKind::Cluster && self.replication.outdated.is_empty()
         {
             self.replication.outdated.extend(&task.outdated);
             self.refetch_outdated();
         }
 
+        // Peers refuse records that this node signed while its clock was ahead. Sign those records
+        // again with the current time, unless the clock may now be behind.
         if !self
             .clocks
             .may_be_behind(self.now, self.config.network_kind)
@@ -233,7 +254,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Starts a repair with a census, which finds postdated records and spreads redated records.
+    /// Schedules a repair with a census. The census finds this node's records that are dated in the
+    /// future, and replicates the records whose dates have been corrected.
     pub(super) fn repair_dates(&mut self) {
         self.replication.request_census();
         self.repair_after(ARRIVAL_DELAY);
@@ -246,6 +268,7 @@ impl<A: Address> Kademlia<A> {
             is_complete,
             census,
         }));
+
         if is_complete {
             self.replication.continuation_delay = Duration::ZERO;
         }
@@ -257,35 +280,41 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The pause after an incomplete repair.
+    /// Returns the delay before an incomplete repair is retried. A fetch that was interrupted while
+    /// making progress resumes with exponential backoff. Any other repair waits for the full retry
+    /// delay.
     fn next_retry_delay(&mut self) -> Duration {
         let longest = self.config.repair_interval / RETRY_DIVISOR;
         let replication = &mut self.replication;
         if replication.has_fetched_all || !replication.has_made_progress {
             return longest;
         }
+
         let delay = (2 * replication.continuation_delay).max(FIRST_CONTINUATION_DELAY);
         replication.continuation_delay = delay.min(longest);
         let elapsed = self.now.monotonic.since(replication.repair_started);
         replication.continuation_delay.saturating_sub(elapsed)
     }
 
-    /// Ends the queries that would store further records here, or that count this node as it was
-    /// before.
+    /// Sets whether this node is leaving the network. A change ends running repairs and incoming
+    /// offers, because they would store more records here or count replicas based on the old state.
     pub(super) fn set_leaving(&mut self, is_leaving: bool) {
         if core::mem::replace(&mut self.is_leaving, is_leaving) == is_leaving {
             return;
         }
-        // The end of a fetch starts a census, so the repair is searched for again.
+
+        // Finishing the fetch phase can start a census, so loop until no repair query is left.
         while let Some(repair) = self.queries.find(Query::is_repair) {
             self.finish(repair);
         }
+
         let is_offer = |query: &Query<A>| matches!(query.task, Task::IncomingOffer(_));
         for offer in self.queries.handles(is_offer).collect::<Vec<_>>() {
             self.finish(offer);
         }
+
         if !is_leaving {
-            // It fetches the records that it has refused meanwhile.
+            // The node is staying after all. Fetch the records that it refused while leaving.
             self.repair_after(Duration::ZERO);
         }
     }

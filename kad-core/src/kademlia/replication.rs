@@ -1,5 +1,8 @@
-//! Starts the queries that keep leased records at their holders. `src/replication.rs` has the
-//! overview.
+//! Starts the queries for republishing and read repair, and removes expired records.
+//! `src/replication.rs` has the overview and defines the terms.
+//!
+//! Republishing is a loop: `continue_scan` asks the store for due records, `on_scanned` starts a
+//! query for each of their regions, and `on_republished` scans again when such a query ends.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -28,18 +31,18 @@ const EXPIRE_BATCH: usize = 256;
 /// Due records read at a time.
 const DUE_BATCH: usize = MAX_RECORDS;
 
-/// Bits that the target of the lookup of a region shares with the key, beyond those of the region:
-/// enough for a network that is sixteen times as large as estimated.
+/// How many bits beyond the region's prefix a lookup target shares with the key. Four bits are
+/// enough for a network that is 16 times as large as estimated.
 const EXTRA_PREFIX_BITS: u8 = 4;
 
-/// Records of a region are republished early if they are due within a quarter of the interval, or
-/// of the remaining TTL of the record that is due. So records that were published one by one
-/// come together.
+/// Determines how early a record may be republished along with a due record of the same region: by
+/// a quarter of the republish interval or of the due record's remaining TTL, whichever is less.
+/// Over time, this groups records that were published separately into batches.
 const EARLY_DIVISOR: u32 = 4;
 
 impl<A: Address> Kademlia<A> {
-    /// Removes records that have expired by this node's clock and by those of the contacts, once
-    /// these are reliable.
+    /// Removes the records that have expired according to both the local clock and the contacts'
+    /// clocks. Does nothing while the time is uncertain, because removal cannot be undone.
     pub(super) fn expire(&mut self) {
         let kind = self.config.network_kind;
         if let Some(now) = self.clocks.earliest(self.now, self.table.len(), kind) {
@@ -48,9 +51,10 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Reads further due records, if there may be any and this node can republish them. Without
-    /// progress, records that are still due wait for the next scan, or they would be sent again
-    /// immediately.
+    /// Asks the store for more due records, if there may be any and this node can republish them.
+    ///
+    /// If the previous query made no progress, the remaining records wait for the next scheduled
+    /// scan. Otherwise the same records would be sent again in a tight loop.
     pub(super) fn continue_scan(&mut self, has_progress: bool) {
         self.refetch_outdated();
 
@@ -62,6 +66,7 @@ impl<A: Address> Kademlia<A> {
         {
             return;
         }
+
         self.replication.is_scanning = true;
         let due = Due {
             within: Prefix::ALL,
@@ -79,6 +84,7 @@ impl<A: Address> Kademlia<A> {
         for DueRecord { record, .. } in due {
             self.republish(record);
         }
+
         if !self.replication.more_due {
             self.replication.scan_after = None;
         }
@@ -93,18 +99,23 @@ impl<A: Address> Kademlia<A> {
         MAX_REPUBLISHED_REGIONS.saturating_sub(running.count())
     }
 
-    /// Republishes the region of a due record, unless that is under way. The last of the
-    /// [`MAX_REPUBLISHED_REGIONS`] queries is reserved for records that expire soon.
+    /// Republishes the region of a due record, unless that is already under way. One of the
+    /// [`MAX_REPUBLISHED_REGIONS`] concurrent queries is reserved for records that expire soon.
     fn republish(&mut self, record: Leased) {
         let key = record.key();
         let now = self.now.unix;
         let capacity = self.republish_capacity();
         let tasks = || self.queries.values().map(|query| &query.task);
+
         if capacity == 0
             || tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key)))
         {
             return;
         }
+
+        // No new region query can start for this record: either only the reserved query is free, or
+        // a running query covers the key. A record that expires soon cannot wait, so it is
+        // republished on its own.
         if capacity == 1
             || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key)))
         {
@@ -115,6 +126,7 @@ impl<A: Address> Kademlia<A> {
             }
             return;
         }
+
         let (region, target) = self.region_and_target(key);
         let ttl = Duration::from_secs(record.expiry().secs_since(now));
         let due = Due {
@@ -144,15 +156,20 @@ impl<A: Address> Kademlia<A> {
         self.stats.regions_republished += 1;
         self.stats.records_republished += done.records;
         self.stats.republish_lag = done.lag;
+
         for record in &done.expiring {
             self.emit(Event::RepublishDue(record.clone()));
         }
         self.replication.outdated.extend(&done.outdated);
 
-        // Records beyond the capacity are due again soon.
+        // Records that the region's lookup did not cover need their own lookups. If there is no
+        // capacity for all of them, a later scan picks up the rest.
         for record in done.unplaced.iter().take(self.republish_capacity()) {
             self.republish_single(record.clone());
         }
+
+        // Some records are still due although they were just sent. Move the scan past them, so that
+        // they do not starve the records that follow.
         if done.has_leftovers {
             let replication = &mut self.replication;
             replication.postpone_scan(self.now.monotonic);
@@ -162,10 +179,12 @@ impl<A: Address> Kademlia<A> {
                 .max(done.last_slot().map(Box::new));
             replication.more_due = true;
         }
+
         self.continue_scan(done.records > 0 || done.has_leftovers || !done.unplaced.is_empty());
     }
 
-    /// Gives outdated leases all queries except the query for records that expire soon.
+    /// Starts reading the newer versions of outdated local records. These reads may use all the
+    /// republishing capacity except the query reserved for records that expire soon.
     pub(super) fn refetch_outdated(&mut self) {
         while self.republish_capacity() > 1 {
             let Some(slot) = self.replication.outdated.pop_first() else {
@@ -175,9 +194,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Reads a local record of which another node has published a newer version. The read repair
-    /// stores that version here. Otherwise the old version would return once the newer one has
-    /// expired.
+    /// Starts a quorum read for a local record that another node has superseded, so that read
+    /// repair stores the newer version here. Otherwise the old version would reappear once the
+    /// newer version has expired.
     fn refetch(&mut self, Slot { key, kind, .. }: Slot) {
         let task = self.read_task(record_query(key, kind), Read::Quorum, None, None);
         let lookup = self.maintenance_lookup(key, self.config.k);
@@ -189,6 +208,7 @@ impl<A: Address> Kademlia<A> {
         if self.queries.len() >= self.config.max_queries.saturating_mul(2) {
             return;
         }
+
         let lookup = self.write_lookup(record.key(), self.config.k);
         let policy = self.policy(usize::MAX, usize::MAX);
         let task = StoreTask::new(record, None, StoreReason::Repair, &policy);
@@ -210,7 +230,7 @@ impl<A: Address> Kademlia<A> {
         due
     }
 
-    /// The region of a key, and a lookup of its nodes for a write of the application.
+    /// Returns the region of `key` and a lookup for that region's nodes, for use in a bulk write.
     pub(super) fn bulk_lookup(&mut self, key: Key) -> (Prefix, Lookup<A>) {
         let (region, target) = self.region_and_target(key);
         (
@@ -219,9 +239,11 @@ impl<A: Address> Kademlia<A> {
         )
     }
 
-    /// The region of a key, and a random target in it that an attacker cannot predict. The target
-    /// is near the key: if the region has more nodes than expected, its lookup finds those around
-    /// the key.
+    /// Returns the region of `key` and a lookup target inside it.
+    ///
+    /// The target is random so that an attacker cannot predict it. It is also close to `key`, so
+    /// that the lookup finds the nodes around `key` even if the region has more nodes than
+    /// expected.
     fn region_and_target(&mut self, key: Key) -> (Prefix, Key) {
         let region = self.region_of(key);
         let near = Prefix::new(
@@ -243,9 +265,11 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Sends the newest versions that a read has found to the holders of older ones, this node
-    /// included. Peers are skipped if too many queries are running, so that fast reads do not
-    /// accumulate repairs at slow holders; the next read makes up for it.
+    /// Sends the newest versions that a read found to the holders of older versions, including this
+    /// node.
+    ///
+    /// Peers are skipped if too many queries are running, so that fast reads cannot pile up repairs
+    /// for slow holders. A later read repairs those peers instead.
     pub(super) fn read_repair(&mut self, read: &FindValueTask<A>) {
         for repair in read.repairs() {
             if repair.is_local {
@@ -256,6 +280,7 @@ impl<A: Address> Kademlia<A> {
                     Origin::ReadRepair(repair.source),
                 );
             }
+
             if !repair.peers.is_empty()
                 && self.queries.len() < self.config.max_queries.saturating_mul(2)
             {

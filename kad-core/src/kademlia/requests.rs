@@ -41,8 +41,8 @@ impl<A: Address> Kademlia<A> {
             &mut deadlines,
         );
 
-        // A short timeout saves time only if lookups use the contact or wait for it, and costs a
-        // busy peer its entry.
+        // Give a liveness PING more time if no lookup is using or waiting for the contact. A short
+        // timeout would not speed anything up, and could evict a peer that is merely busy.
         let is_in_use = || match known.as_ref().filter(|entry| *entry.contact == contact) {
             Some(entry) => entry.failures == 0,
             None => self
@@ -51,23 +51,27 @@ impl<A: Address> Kademlia<A> {
                 .any(|request| request.contact == contact),
         };
         if query.is_none() && !is_in_use() {
-            // An unknown peer occupies no entry meanwhile, and would be pinged again at its next
-            // request.
+            // An unknown peer gets the longest timeout. It occupies no routing table entry while
+            // this node waits, and after a timeout its next request would just trigger another
+            // PING.
             let timeout = match known {
                 Some(_) => self.timeouts.failure_timeout(config),
                 None => config.cap.max(config.initial),
             };
             deadlines = deadlines.failing_after(timeout);
         }
-        // Only a lookup can ask another peer instead.
+
+        // Hedging only applies to lookups, because other queries have no alternative peer to ask.
         let lookup = query.and_then(|query| self.queries.get(query)?.lookup.as_ref());
         if lookup.is_some_and(Lookup::is_asking_one) {
-            // A dead peer delays the whole query, and a needless hedge costs only the requests that
-            // were saved. So the deadline allows neither for a handshake nor for a lost packet.
+            // With only one request in flight, a dead peer stalls the whole query, whereas a
+            // needless hedge only costs a few requests. So hedge after about one round trip,
+            // without allowing for a handshake or a lost packet.
             let rtt = known.as_ref().and_then(|entry| entry.rtt);
             let rtt = rtt.unwrap_or_else(|| self.timeouts.median_rtt(config));
             deadlines.hedge = deadlines.hedge.min(rtt + config.hedge_floor);
         }
+
         let is_large_read = query
             .and_then(|query| self.queries.get(query))
             .is_some_and(Query::is_large_read);
@@ -78,6 +82,9 @@ impl<A: Address> Kademlia<A> {
         if was_unresponsive {
             deadlines = deadlines.for_unresponsive();
         }
+
+        // Remember which subnets referred this node to an unverified contact, so that a failure can
+        // be attributed to them.
         let referrers = match lookup {
             Some(lookup) if !self.is_in_table(&contact) => lookup.referrers(contact.id),
             _ => Referrers::default(),
@@ -100,6 +107,7 @@ impl<A: Address> Kademlia<A> {
         });
         self.set_request_timer(handle);
         self.measure_delay(handle);
+
         if let Some(query) = query.and_then(|query| self.queries.get_mut(query)) {
             query.requests.push(handle);
             query.stats.requests += 1;
@@ -107,6 +115,7 @@ impl<A: Address> Kademlia<A> {
                 trace.on_sent(&contact, now);
             }
         }
+
         self.stats.requests_sent += 1;
         let id = RequestId(handle.to_u64());
         let to = contact;
@@ -151,8 +160,10 @@ impl<A: Address> Kademlia<A> {
         if !request.kind.fits(&response) {
             return Err(RequestEnd::Invalid);
         }
+
         self.stats.responses_received += 1;
         self.liveness.mark_alive(from, now);
+
         let has_records = match &response {
             Response::Values { found, .. } => !found.is_empty(),
             _ => request.kind == RequestKind::Fetch,
@@ -162,6 +173,9 @@ impl<A: Address> Kademlia<A> {
         {
             self.requests.on_transfer_progress(from.id, direction, now);
         }
+
+        // Update the timeout estimates. Large reads have their own estimate, and requests that may
+        // wait for the peer's disk say little about network latency.
         let query = request.query.and_then(|query| self.queries.get(query));
         if has_records && query.is_some_and(Query::is_large_read) {
             if self.is_large_read_sample(request) {
@@ -181,6 +195,9 @@ impl<A: Address> Kademlia<A> {
                     .sample_peak(elapsed.saturating_sub(expected), now);
             }
         }
+
+        // Learn whether the peer stores records. Comparing the shared set reveals nothing about
+        // that, because every node has the shared set.
         if !request.is_to_client
             && !matches!(
                 request.kind,
@@ -192,6 +209,9 @@ impl<A: Address> Kademlia<A> {
         {
             self.track_storing_node(from, &response);
         }
+
+        // Two rejections are translated into ordinary responses. Any other rejection fails the
+        // request.
         let stores = response.sender_stores();
         if let Response::Rejected(reason) = response {
             response = match (reason, request.kind) {
@@ -200,6 +220,7 @@ impl<A: Address> Kademlia<A> {
                     verdicts: alloc::vec![Verdict::Wanted; entries],
                     closer: Vec::new(),
                 },
+                // A peer that stores nothing is equivalent to a peer with an empty store.
                 (
                     Rejection::StoresNothing,
                     RequestKind::Compare {
@@ -213,9 +234,11 @@ impl<A: Address> Kademlia<A> {
                 _ => return Err(RequestEnd::Refused),
             };
         }
+
         if !request.is_to_client {
             self.add_contact(from, rtt, stores);
         }
+
         let rtt = rtt.unwrap_or_else(|| now.since(request.sent));
         if let Response::Pong {
             unix, network_kind, ..
@@ -224,11 +247,15 @@ impl<A: Address> Kademlia<A> {
             // The peer read its clock half a round trip ago.
             self.on_pong(from, unix, now.before(rtt / 2), network_kind);
         }
+
         if let Response::Nodes { closer, .. } = &response
             && let Some(own) = closer.iter().find(|contact| contact.id == self.local_id())
         {
             self.emit(Event::OwnIdSeen(own.clone()));
         }
+
+        // Pass the response to its query. `is_alive` keeps the lookup from following referrals to
+        // contacts that have recently failed at the same address.
         let early_retry = self.early_retry_of_former_contacts();
         if let Some(handle) = request.query
             && let Some(query) = self.queries.get_mut(handle)
@@ -244,6 +271,7 @@ impl<A: Address> Kademlia<A> {
                         .liveness
                         .is_down(contact, now + early_retry.unwrap_or_default())
             };
+
             let contacts = match &response {
                 Response::Nodes { closer, .. } => closer.len(),
                 _ => 0,
@@ -257,6 +285,7 @@ impl<A: Address> Kademlia<A> {
             }
             self.advance(handle);
         }
+
         Ok(())
     }
 
@@ -333,11 +362,12 @@ impl<A: Address> Kademlia<A> {
     fn fail_request(&mut self, request: &PendingRequest<A>, end: RequestEnd) {
         let id = request.contact.id;
         if end == RequestEnd::TimedOut && !request.is_probe() && self.table.is_empty() {
-            // Without any response, only timeouts show that peers are slow. So the next attempt
-            // waits longer, as in RFC 6298, section 5.5.
+            // With an empty routing table, timeouts are the only sign that peers are slow. Back off
+            // so that the next attempt waits longer, as in RFC 6298, section 5.5.
             let waited = self.now.monotonic.since(request.sent);
             self.timeouts.sample_smoothed(waited);
         }
+
         match end {
             RequestEnd::Unreachable | RequestEnd::TimedOut => {
                 self.peer_failed(&request.contact, request.referrers);
@@ -350,17 +380,21 @@ impl<A: Address> Kademlia<A> {
             RequestEnd::NotAdmitted | RequestEnd::Excluded => {
                 self.remove_contact(id);
             }
+            // None of these outcomes proves that the peer has failed.
             RequestEnd::Late | RequestEnd::NotSent | RequestEnd::UplinkStalled => {}
             RequestEnd::Cancelled => return,
         }
+
         self.stats.invalid_responses += u64::from(end == RequestEnd::Invalid);
         // Abandoned requests were counted when they were abandoned.
         let is_first = request.state != RequestState::Abandoned;
         self.stats.failures += u64::from(is_first);
+
         if let Some(handle) = request.query
             && let Some(query) = self.queries.get_mut(handle)
         {
-            // A refusal explains more than the timeout of another peer.
+            // Don't overwrite `NotAdmitted`, which is more useful to the caller than another peer's
+            // timeout.
             if query.last_error != QueryError::NotAdmitted {
                 query.last_error = end.error();
             }
@@ -372,6 +406,7 @@ impl<A: Address> Kademlia<A> {
                 );
             }
             query.stats.failures += u32::from(is_first);
+
             if matches!(
                 end,
                 RequestEnd::Refused
@@ -387,9 +422,11 @@ impl<A: Address> Kademlia<A> {
             self.on_voter_failed(handle, &request.contact, end);
             self.advance(handle);
         }
+
         if end == RequestEnd::TimedOut && request.is_probe() {
-            // The peer will hardly answer the requests of queries either. The second PING, which
-            // decides whether it stays in the table, continues.
+            // A peer that misses a PING is unlikely to answer other requests, so end them wherever
+            // the query can use another peer. The second PING keeps running, because it decides
+            // whether the peer stays in the routing table.
             for handle in self
                 .requests
                 .to(&request.contact, |other| !other.is_probe())

@@ -23,6 +23,8 @@ use crate::{
 const SPARE_CONTACTS: usize = 5;
 
 impl<A: Address> Kademlia<A> {
+    /// Handles a request from a peer. If the response depends on the store, `deferred_response`
+    /// builds it once the store has replied.
     pub(super) fn on_request(
         &mut self,
         from: Contact<A>,
@@ -37,10 +39,12 @@ impl<A: Address> Kademlia<A> {
         if let Request::Forget { id } = request {
             self.on_forget_request(from.id, id);
         }
+
         if let Some(reason) = self.rejection(&from, &request) {
             let response = self.reject(reason);
             return self.respond(reply_to, response);
         }
+
         let (deferred, op) = match request {
             Request::Ping => {
                 let unix = self.now.unix;
@@ -64,7 +68,8 @@ impl<A: Address> Kademlia<A> {
                 };
                 return self.respond(reply_to, response);
             }
-            // If the store is busy, contacts alone are better than nothing.
+            // Answer without the store if no peer record is wanted. Do the same if the store is
+            // busy, because the contacts are useful even without the peer record.
             Request::FindNode {
                 target,
                 peer_record,
@@ -84,6 +89,8 @@ impl<A: Address> Kademlia<A> {
                 let query = record_query(target, Kind::Signed);
                 (Deferred::FindNode(target), StoreOp::get(query))
             }
+            // Fetching an offered value uses up forwarding credit. Without credit, answer as if
+            // this node did not have the value.
             Request::FindValue(query)
                 if query.want == Want::Replica && !self.may_forward(query.key, &from) =>
             {
@@ -120,6 +127,7 @@ impl<A: Address> Kademlia<A> {
                 (Deferred::Fetch, StoreOp::Fetch { segment, marks })
             }
         };
+
         self.ask_store(Purpose::Serve(from, reply_to, deferred), op);
     }
 
@@ -142,7 +150,7 @@ impl<A: Address> Kademlia<A> {
         match (deferred, reply) {
             (Deferred::FindNode(target), reply) => Response::Nodes {
                 closer: self.closer(target, from),
-                // A larger peer record has to be read with FIND_VALUE.
+                // Leave out an oversized peer record. The peer can read it with FIND_VALUE.
                 peer_record: reply.into_records().next().filter(|record| {
                     record.key() == target && record.as_bytes().len() <= MAX_PEER_RECORD_BYTES
                 }),
@@ -159,6 +167,7 @@ impl<A: Address> Kademlia<A> {
                 found.truncate(MAX_RECORDS);
                 let is_record = |found: &&Found| matches!(found, Found::Record(_));
                 self.stats.records_sent += found.iter().filter(is_record).count() as u64;
+
                 // An immutable value is verified by its key, so the peer needs no closer nodes.
                 // Other records are read from several holders.
                 let closer = match (query.kind, found.first()) {
@@ -183,6 +192,7 @@ impl<A: Address> Kademlia<A> {
                     storing_nodes,
                 })
             }
+            // The store has failed, or its reply does not match the operation.
             (
                 Deferred::FindValue(_)
                 | Deferred::Compare

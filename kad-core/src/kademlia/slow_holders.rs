@@ -4,13 +4,14 @@
 //! An upload has no fixed deadline, because its duration depends on its size. A subnet could delay
 //! it in two roles:
 //!
-//! - The *source* of a value gets its bytes, and the other holders fetch them there
-//!   (`replication/replicas.rs`). If a source stalls, this node sends the value again. The slowest
-//!   recent source is not chosen again, also for large reads. That costs no replica, so a suspicion is
-//!   enough.
-//! - A *straggler* is the only subnet that an upload with a majority still waits for. All uploads
-//!   together wait for it as long as for one silent peer. Then the next nodes take its replicas for
-//!   a minute, unless a quorum needs it.
+//! - As a *source*: a holder that receives the bytes of a value, and from which other holders fetch
+//!   them (`replication/replicas.rs`). If a source stalls, this node sends the value again itself.
+//!   Uploads and large reads then avoid the slowest recent source. Avoiding a source does not cost
+//!   a replica, so it needs no proof that the source was at fault.
+//! - As a *straggler*: the only subnet that an upload is still waiting for after reaching a
+//!   majority. A straggler has one time budget across all uploads, equal to the timeout for one
+//!   unresponsive peer. Once the budget is spent, its replicas go to the next closest nodes for up
+//!   to a minute, unless the subnet is needed for a quorum.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -25,17 +26,17 @@ use crate::replication::replicas::FETCHES_PER_SOURCE;
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Instant, Kind, NetworkKind, Verdict};
 
-/// The time for which each upload waits for a source or a straggler. Concurrent uploads may queue
-/// for 1 s at an honest holder.
+/// How long an upload waits for a source or a straggler before suspecting it. Concurrent uploads
+/// can queue for 1 s even at an honest holder.
 const UPLOAD_ALLOWANCE: Duration = Duration::from_millis(1200);
 
-/// The bytes per second that a holder is expected to fetch at least: 200 kbit/s.
+/// The minimum rate at which a holder is expected to fetch, in bytes per second (200 kbit/s).
 const MIN_FETCH_RATE: u64 = 25_000;
 
 /// How long a slow source or a straggler is remembered.
 const MEMORY_DURATION: Duration = Duration::from_secs(60);
 
-/// The most stragglers that are remembered. Uploads keep waiting for further stragglers.
+/// The maximum number of stragglers to track. Uploads keep waiting for any additional stragglers.
 const MAX_STRAGGLERS: usize = 32;
 
 /// The subnets that have delayed recent uploads.
@@ -56,7 +57,8 @@ struct SlowSource {
 
 #[derive(Debug)]
 struct Straggler {
-    /// One allowance, and the time in which any upload has waited beyond its allowance.
+    /// The budget spent so far: one `UPLOAD_ALLOWANCE`, plus the time during which at least one
+    /// upload was waiting for this subnet beyond its allowance.
     waited: Duration,
     counted_until: Instant,
     expiry: Instant,
@@ -78,7 +80,7 @@ impl SlowHolders {
         }
     }
 
-    /// An upload has exceeded its allowance, and still waits for this subnet.
+    /// Charges a subnet for keeping an upload waiting beyond its allowance.
     fn on_straggling(&mut self, subnet: u64, now: Instant) {
         self.stragglers.retain(|_, known| now < known.expiry);
         if self.stragglers.len() == MAX_STRAGGLERS && !self.stragglers.contains_key(&subnet) {
@@ -105,8 +107,10 @@ impl<A: Address> Kademlia<A> {
         Some(holders.slowest_source(self.now.monotonic)?.subnet)
     }
 
-    /// Whether the time of a large read is a sample for the deadlines of such reads. Of consecutive
-    /// slow reads from one subnet, only the first is, or each could be slower than the last.
+    /// Whether the duration of a large read should feed into the deadlines of later large reads.
+    ///
+    /// If one subnet serves several slow reads in a row, only the first counts. Otherwise the
+    /// subnet could keep raising the deadline by answering a little later each time.
     pub(super) fn is_large_read_sample(&mut self, request: &PendingRequest<A>) -> bool {
         if request.source.is_none() || self.now.monotonic.since(request.sent) <= MIN_ALLOWANCE {
             return true;
@@ -158,11 +162,14 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A request is late, or ends. Records its time, if it went to a source.
+    /// Records the duration of a request to a source, when the request ends or becomes late.
     pub(super) fn measure_source(&mut self, handle: Handle) {
         let Some(request) = self.requests.get(handle) else {
             return;
         };
+
+        // Don't blame a subnet for a contact that another peer may have made up, or for a fetch,
+        // where the fetching holder may be the slow side.
         let may_be_made_up = !request.referrers.is_empty() && !request.is_connected();
         let Some(subnet) = request
             .source
@@ -177,6 +184,7 @@ impl<A: Address> Kademlia<A> {
         if let Some(upload) = request.query.and_then(|query| self.upload_of(query)) {
             upload.send_time = upload.send_time.max(send_time);
         }
+
         if elapsed > MIN_ALLOWANCE {
             self.slow_holders().on_slow_source(subnet, elapsed, now);
         }
@@ -192,7 +200,8 @@ impl<A: Address> Kademlia<A> {
             return;
         };
 
-        // In this time, this node could have sent the value to each of the fetching holders.
+        // A source has stalled once this node could have sent the value to each fetching holder
+        // itself.
         let rtt = self.timeouts.median_rtt(&self.config.tuning.timeouts);
         let timeout = UPLOAD_ALLOWANCE.max(FETCHES_PER_SOURCE as u32 * (send_time + rtt));
 
@@ -202,6 +211,7 @@ impl<A: Address> Kademlia<A> {
             let request = &self.requests[request];
             request.state != RequestState::Sending && now.since(request.sent) >= timeout
         });
+
         let blamed = stalled
             .iter()
             .filter_map(|&request| Some((request, self.blamed_source(request, &stalled)?)));
@@ -221,8 +231,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The source of a stalled request. A fetch counts only if a second subnet waits for the same
-    /// source, as its holder may be the cause.
+    /// The source subnet to blame for a stalled request. A stalled fetch may be the fault of the
+    /// fetching holder, so it only counts if a request to another subnet has stalled on the same
+    /// source.
     fn blamed_source(&self, request: Handle, stalled: &[Handle]) -> Option<u64> {
         let request = &self.requests[request];
         let is_confirmation = |&other: &Handle| {
@@ -234,8 +245,8 @@ impl<A: Address> Kademlia<A> {
             .filter(|_| !request.is_fetch() || stalled.iter().any(is_confirmation))
     }
 
-    /// The time in which a holder on a slow link fetches all values that it was offered. Sending a
-    /// value sooner would only add to the load of that link.
+    /// How long a holder on a slow link needs to fetch all values that it was offered. Sending it a
+    /// value before then would only add to the load on that link.
     fn fetch_time(&self, holder: &Contact<A>) -> Duration {
         let offers = self
             .requests
@@ -260,7 +271,7 @@ impl<A: Address> Kademlia<A> {
         debug_assert!(result.is_ok(), "the verdicts match the OFFER");
     }
 
-    /// The stragglers that have used up their time.
+    /// The subnets that have spent their time budget as stragglers.
     pub(super) fn dropped_stragglers(&self) -> impl Iterator<Item = u64> {
         let is_dropped = |straggler: &Straggler| {
             straggler.waited >= self.config.tuning.timeouts.store_floor
@@ -273,7 +284,7 @@ impl<A: Address> Kademlia<A> {
             .map(|(&subnet, _)| subnet)
     }
 
-    /// Lets an upload continue without a straggler that has used up its time.
+    /// Lets an upload continue without a straggler that has spent its time budget.
     pub(super) fn drop_straggler(&mut self, handle: Handle) {
         let now = self.now.monotonic;
         let straggler = self.straggler_of(handle);
@@ -286,11 +297,13 @@ impl<A: Address> Kademlia<A> {
             return;
         };
 
-        // Each subnet may also take twice as long as the other subnets.
+        // Only charge the subnet once it has exceeded the allowance and has also taken twice as
+        // long as the other subnets.
         let elapsed = now.since(self.queries[handle].started);
         if waited > UPLOAD_ALLOWANCE.max(elapsed / 2) {
             self.slow_holders().on_straggling(subnet, now);
         }
+
         if self.dropped_stragglers().all(|dropped| dropped != subnet)
             || !self.can_do_without([], |peer| peer.subnet() == straggler)
         {
@@ -303,13 +316,15 @@ impl<A: Address> Kademlia<A> {
         self.end_late_requests(self.queries[handle].requests.clone());
     }
 
-    /// The only subnet that an upload waits for, if the upload has its majority. An upload that
-    /// continues in the background delays nothing, and keeps waiting.
+    /// The only subnet that an upload is still waiting for, provided that the upload has a
+    /// majority. An upload that has already reported its result delays no caller, so it has no
+    /// straggler.
     fn straggler_of(&self, handle: Handle) -> Option<u64> {
         let query = self
             .queries
             .get(handle)
             .filter(|query| query.upload.is_some() && !query.is_reported)?;
+
         let pending = || {
             query
                 .requests
@@ -323,6 +338,8 @@ impl<A: Address> Kademlia<A> {
             return None;
         }
 
+        // The subnet is not to blame if its requests are competing with requests to other subnets
+        // for this node's uplink.
         let is_queued = |request: &PendingRequest<A>| request.state == RequestState::Sending;
         let shares_uplink = pending().any(is_queued)
             && self

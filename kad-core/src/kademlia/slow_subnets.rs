@@ -1,8 +1,13 @@
 //! Keeps one subnet of an open network from prolonging queries (`lookup/delays.rs`), and from
 //! raising the timeouts of requests to other subnets.
 //!
-//! Like votes by subnet, these rules need three further subnets. With fewer, the slow subnet may be
-//! the whole network.
+//! A subnet can delay a lookup by answering slowly, or by returning made-up contacts that never
+//! answer. The lookup then suspends that subnet, and only returns to it if the query would
+//! otherwise miss its quorum. The subnet's response times are also capped before they reach the
+//! timeout estimator, which all peers share.
+//!
+//! Like voting by subnet, these rules only apply if there are at least three other subnets. With
+//! fewer, the slow subnet may be the whole network.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -18,8 +23,8 @@ use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Instant, NetworkKind};
 
-/// How long all lookups ignore the contacts of a subnet that has made contacts up. An operation has
-/// several queries, and each would otherwise lose the same time again.
+/// How long all lookups ignore referrals from a subnet that has returned made-up contacts. An
+/// operation runs several queries, and each would otherwise suffer the same delay.
 const DISTRUST_DURATION: Duration = Duration::from_secs(30);
 
 /// What a node remembers of slow subnets beyond one query.
@@ -27,7 +32,7 @@ const DISTRUST_DURATION: Duration = Duration::from_secs(30);
 pub(super) struct RecentDelays {
     /// The subnet of the latest slow response.
     responder: Source,
-    /// The latest subnet that has made contacts up, and until when lookups ignore its contacts.
+    /// The latest subnet to return made-up contacts, and until when lookups ignore its referrals.
     referrer: Option<(u64, Instant)>,
     pub(super) holders: SlowHolders,
 }
@@ -64,6 +69,7 @@ impl<A: Address> Kademlia<A> {
             return;
         };
 
+        // Combine this lookup's measurements with what earlier queries have found.
         let mut slow = lookup.delays.slow_subnets(self.now.monotonic);
         if let Some((subnet, until)) = self
             .recent_delays
@@ -116,8 +122,9 @@ impl<A: Address> Kademlia<A> {
         is_needed
     }
 
-    /// Cancels the requests to silent contacts that only slow subnets have named. A contact is asked
-    /// again if another subnet names it. A few silent contacts may be real, and keep their deadlines.
+    /// Cancels the requests to unresponsive contacts that only slow subnets have returned. A
+    /// contact is asked again if another subnet returns it. If there are only a few such contacts,
+    /// they may be real, so their requests keep running.
     fn cancel_made_up_contacts(&mut self, handle: Handle, slow: &SlowSubnets) {
         let made_up = Vec::from_iter(self.requests.handles(|request| {
             request.query == Some(handle)
@@ -141,7 +148,7 @@ impl<A: Address> Kademlia<A> {
             }
         }
 
-        // Some of these ids may have a further address.
+        // The lookup may know another address for some of these ids.
         if let Some(lookup) = &mut self.queries[handle].lookup {
             lookup.resume();
         }
@@ -165,8 +172,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Ends the requests of a query that waits for nothing but one slow subnet. All ids of that subnet
-    /// together get no more time than one silent peer.
+    /// Ends the requests of a query that is only waiting for one slow subnet. All nodes in that
+    /// subnet together get no more time than a single unresponsive peer.
     pub(super) fn end_requests_of_slow_subnet(&mut self, handle: Handle) {
         let now = self.now.monotonic;
         let Some(query) = self.queries.get(handle) else {
@@ -186,6 +193,7 @@ impl<A: Address> Kademlia<A> {
         {
             return;
         }
+
         let timeout = query.timeout_for_slow_subnet(&self.config.tuning.timeouts);
         let is_pending = |peer: &Contact<A>| pending().any(|request| request.contact == *peer);
         if timeout.is_none_or(|timeout| now < query.timeout_from + timeout)
@@ -201,7 +209,7 @@ impl<A: Address> Kademlia<A> {
 
     pub(super) fn end_late_requests(&mut self, requests: Vec<Handle>) {
         for request in requests {
-            // The request no longer shows whether a contact is dead.
+            // A request that is ended early cannot reveal that its contact is dead, so send a PING.
             let contact = self
                 .requests
                 .get(request)
@@ -213,8 +221,10 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The time of a response as a sample for the timeouts, which all peers share. It is at most
-    /// 250 ms by default, unless the previous slower response came from another subnet.
+    /// Caps a response time before it is used to estimate the timeouts that all peers share.
+    ///
+    /// The cap is 250 ms by default. It is lifted if the previous slow response came from a
+    /// different subnet, because the delay is then not specific to one subnet.
     pub(super) fn limit_sample(&mut self, from: &Contact<A>, elapsed: Duration) -> Duration {
         let Some(limit) = self.exceeded_sample_limit(from, elapsed) else {
             return elapsed;
@@ -231,12 +241,12 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Gives a distant peer time to answer. The shared timeouts would take it for dead: they know only
-    /// its [limited samples](Self::limit_sample), and the ids of one fast subnet may provide nearly all
-    /// other samples.
+    /// Extends the deadlines for a peer with a long round-trip time (RTT). The shared timeouts
+    /// could declare it dead, because they only see its [capped samples](Self::limit_sample), and
+    /// nearly all other samples may come from one fast subnet.
     ///
-    /// A contact gets two of its round trips. An unknown peer gets three round trips of the median
-    /// subnet. Only that median raises the limit of 2 s.
+    /// A contact gets twice its own RTT, and an unknown peer gets three times the median RTT of all
+    /// subnets. The extension can only exceed the initial timeout (2 s) if that median is high.
     pub(super) fn allow_for_distance(
         &self,
         peer: &Contact<A>,
@@ -259,11 +269,13 @@ impl<A: Address> Kademlia<A> {
         let needed = rtt.map_or(usual, |rtt| {
             rtt.saturating_mul(2).min(timeouts.initial.max(usual))
         });
+
         deadlines.abandon = deadlines.abandon.max(needed);
         deadlines.fail = deadlines.fail.max(needed);
     }
 
-    /// `None` if the routing table is so large that one subnet provides few of the samples.
+    /// The median RTT, with one sample per subnet. Returns `None` if the routing table is large
+    /// enough that no single subnet dominates the samples.
     fn median_rtt_of_subnets(&self) -> Option<Duration> {
         if self.table.len() > holders::reach(self.config.k) {
             return None;
@@ -277,7 +289,8 @@ impl<A: Address> Kademlia<A> {
         rtts.get(rtts.len() / 2).copied()
     }
 
-    /// The limit for the samples of a peer, if it has a limit and this time exceeds it.
+    /// Returns the cap on this peer's response time samples, if a cap applies and `time` exceeds
+    /// it.
     fn exceeded_sample_limit(&self, peer: &Contact<A>, time: Duration) -> Option<Duration> {
         let limit = self.config.tuning.timeouts.initial / 8;
         let is_exceeded = time > limit
@@ -286,8 +299,9 @@ impl<A: Address> Kademlia<A> {
         is_exceeded.then_some(limit)
     }
 
-    /// Whether this node, its live contacts and these candidates are at least three subnets without the
-    /// peers that are left out. A joining node has candidates, but few contacts.
+    /// Whether at least three subnets remain without the peers that match `is_left_out`. This
+    /// counts the local node, its live storing contacts and `candidates`. Lookup candidates are
+    /// included because a joining node has few contacts.
     pub(super) fn can_do_without(
         &self,
         candidates: impl IntoIterator<Item = Contact<A>>,
@@ -301,6 +315,7 @@ impl<A: Address> Kademlia<A> {
             .map(|entry| entry.contact)
             .chain(&candidates)
             .filter(|peer| !is_left_out(peer));
+
         let local = usize::from(self.holder_id().is_some());
         holders::count(others, NetworkKind::Open) + local + 1 >= MIN_VOTING_SUBNETS
     }

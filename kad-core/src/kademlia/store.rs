@@ -1,4 +1,7 @@
-//! Operations on the local store, which the driver carries out.
+//! Operations on the local store.
+//!
+//! The core does no I/O, so it emits each operation as an [`Output::Store`] for the driver to carry
+//! out. It remembers the [`Purpose`] of the operation in order to route the reply.
 
 use alloc::vec::Vec;
 
@@ -16,7 +19,7 @@ use crate::{
     ReplyId, StoreId, StoreOp, StoreReply, UnixTime, Verdict,
 };
 
-/// Operations that fail immediately for lack of a reply; further ones fail a minute later.
+/// The maximum number of unanswered operations to fail in one pass. The rest fail a minute later.
 const MAX_LOST_OPERATIONS: usize = 256;
 
 /// The interval at which expired records are removed while pairs with short TTLs arrive. Otherwise
@@ -53,7 +56,7 @@ pub(super) enum Purpose<A> {
     Refetched,
     /// Signing postdated records again.
     Redate,
-    /// Writing them with their new dates.
+    /// Writing the records that `Redate` has signed again.
     Redated,
     /// Removing expired records.
     Expire,
@@ -77,13 +80,14 @@ pub(super) enum Deferred {
 /// A STORE that has passed admission.
 #[derive(Debug)]
 pub(super) struct PendingStore {
-    /// One for each entry; [`Verdict::Failed`] where the store decides.
+    /// One verdict per entry. Admitted entries have [`Verdict::Failed`] until the store replies.
     pub(super) verdicts: Vec<Verdict>,
-    /// The entries that the store decides about, with their indexes.
+    /// The entries that were passed to the store, with their indexes in the request.
     pub(super) admitted: Vec<(usize, Slot)>,
-    /// Whether it has expected versions, and this node had not finished its first repair.
+    /// Whether the request has expected versions that this node cannot check reliably, because it
+    /// had not finished its first repair when the request arrived.
     pub(super) is_unchecked: bool,
-    /// The key of the first record that has one.
+    /// The first key in the request. The response lists the contacts closest to it.
     pub(super) target: Option<Key>,
 }
 
@@ -105,11 +109,13 @@ impl<A: Address> Kademlia<A> {
         mut entries: Vec<StoreEntry>,
         origin: Origin,
     ) {
-        // A stranger must not get space for good.
+        // Untrusted peers must not be able to occupy space permanently.
         if self.config.network_kind == NetworkKind::Open {
             refuse_permanent(&mut entries);
         }
 
+        // Bring the next expiry pass forward if a pair would expire before a regular interval is
+        // over.
         let soon = self.now.unix + EXPIRY_INTERVAL;
         let mut records = entries.iter().flat_map(|entry| &entry.record);
         if self.config.network_kind == NetworkKind::Cluster
@@ -123,18 +129,25 @@ impl<A: Address> Kademlia<A> {
         self.put_records(purpose, entries, origin);
     }
 
+    /// Passes records to the store.
+    ///
+    /// The store lets a lower version replace a record that is dated in the future, judged by
+    /// `latest_clock`. Passing [`UnixTime::NEVER`] disables that correction where it is unsafe.
     pub(super) fn put_records(
         &mut self,
         purpose: Purpose<A>,
         entries: Vec<StoreEntry>,
         origin: Origin,
     ) {
-        // An absent node may have the right clock, and would bring back an old version of a pair or of a
-        // signed record if a smaller version replaced the newest version here.
+        // Correcting a pair or a signed record requires the clocks of all nodes. An absent node may
+        // have the right clock, and would bring back an old version if a lower version had replaced
+        // the newest version here.
         let mut records = entries.iter().flat_map(|entry| &entry.record);
         let needs_all_clocks = !matches!(purpose, Purpose::Redated)
             && records.any(|record| record.kind().has_one_version());
-        // A repair or a republication may bring the predecessor of a postdated version.
+
+        // A repair or a republish may carry a version that was written before the postdated
+        // version, and so must not replace it.
         let mut records = entries.iter().flat_map(|entry| &entry.record);
         let may_be_predecessor = records.any(|record| {
             record.issued().is_some()
@@ -143,6 +156,7 @@ impl<A: Address> Kademlia<A> {
                     .clocks
                     .may_precede_correction(record.version(), self.now)
         });
+
         let latest_clock = if may_be_predecessor
             || needs_all_clocks && (self.is_cut_off() || self.absent_nodes().next().is_some())
         {
@@ -164,6 +178,7 @@ impl<A: Address> Kademlia<A> {
         let Some(op) = self.store_ops.remove(handle) else {
             return;
         };
+
         match op.purpose {
             Purpose::Query(handle) => {
                 if let Some(query) = self.queries.get_mut(handle) {

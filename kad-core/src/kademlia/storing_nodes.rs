@@ -1,5 +1,12 @@
-//! Keeps the list of storing nodes (`replication/storing_nodes.rs`) up to date. It stays empty in
-//! an open network.
+//! Tracks how many nodes store records in a trusted network, which determines the size of a quorum.
+//!
+//! The count has two sources. The first is this node's own list of storing nodes
+//! (`replication/storing_nodes.rs`), which responses add to and FORGET requests remove from. The
+//! second is the count that each peer *reports* in its response to SPACE. Reports reveal *unmet*
+//! nodes, which have been down ever since this node was set up.
+//!
+//! In a cluster, a listed node counts even while it is *absent*, that is, not answering. In a
+//! private network only answering nodes count. In an open network the list stays empty.
 
 use alloc::vec::Vec;
 
@@ -12,8 +19,8 @@ use crate::quorum::membership::VANISHED_FOR;
 use crate::replication::storing_nodes::{StoringNode, StoringNodes};
 use crate::{Address, Contact, Duration, Event, NetworkKind, NodeId, Verdict};
 
-/// Writes still ask a storing node for this time after its last response, although it has missed
-/// its PINGs: a busy machine misses two of them within a second.
+/// How long after its last response a storing node is still included in writes, even if it has
+/// missed its PINGs. A busy machine can miss two PINGs within a second.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 impl<A: Address> Kademlia<A> {
@@ -44,16 +51,17 @@ impl<A: Address> Kademlia<A> {
         self.storing_nodes.all()
     }
 
-    /// The [`storing_nodes`](Self::storing_nodes) that do not answer now. Empty while k storing
-    /// nodes answer, because no record then lacks a replica for want of a node, and
-    /// unless the network is a [cluster](NetworkKind::Cluster).
+    /// The [`storing_nodes`](Self::storing_nodes) that are currently not answering.
+    ///
+    /// Always empty outside a [cluster](NetworkKind::Cluster). Also empty while at least k storing
+    /// nodes answer, because there are then enough nodes for every replica.
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
         let matters = self.count_present() < self.config.k.min(self.count_storing_nodes());
         self.absent_nodes().filter(move |_| matters)
     }
 
-    /// The number of [`unreachable_nodes`](Self::unreachable_nodes), together with the absent
-    /// machines that only a peer has met.
+    /// The number of [`unreachable_nodes`](Self::unreachable_nodes), plus the unreachable nodes
+    /// that this node has never met and knows of only from a peer's count.
     #[must_use]
     pub fn count_unreachable_nodes(&self) -> usize {
         let present = self.count_present();
@@ -91,8 +99,8 @@ impl<A: Address> Kademlia<A> {
         self.count_for_peers() + self.count_unmet()
     }
 
-    /// The number of storing nodes that this node reports. It omits the nodes that only a peer has
-    /// met, or two nodes would keep each other's number up for good.
+    /// The number of storing nodes that this node reports to peers. Unmet nodes are left out,
+    /// because two nodes would otherwise echo a stale count back to each other forever.
     pub(super) fn count_for_peers(&self) -> usize {
         if self.config.network_kind == NetworkKind::Private {
             return self.count_present();
@@ -103,8 +111,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The number of storing nodes that count for a quorum, if this node knows more than its
-    /// routing table shows.
+    /// The number of storing nodes that count towards a quorum, or 0 if this node knows no more
+    /// than its routing table shows.
     pub(super) fn count_for_quorums(&self) -> usize {
         let own = match self.config.network_kind {
             NetworkKind::Cluster => self.count_storing_nodes(),
@@ -116,13 +124,16 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The number in a response to SPACE. It omits the requester, which adds itself if it stores:
-    /// a new machine cannot know whether this node counts it already.
+    /// The number of storing nodes to put in a response to SPACE.
+    ///
+    /// The requester is left out, and adds itself if it stores records. A new node could not
+    /// otherwise tell whether the count already includes it.
     pub(super) fn count_to_report(&self, requester: &Contact<A>, is_client: bool) -> usize {
         let is_private = self.config.network_kind == NetworkKind::Private;
         let count = self.count_for_peers();
 
-        // A node that is cut off is not a quorum for its clients either.
+        // This node is alone, but may just be cut off from its peers. Report two nodes, so that its
+        // clients do not mistake it for a quorum.
         let is_missing = |node: &StoringNode<A>| node.contact.id != requester.id;
         if count == 1
             && is_private
@@ -133,7 +144,8 @@ impl<A: Address> Kademlia<A> {
 
         match self.storing_nodes.entry_of(requester) {
             Some(id) if !is_private || self.is_answering(id) => count.saturating_sub(1),
-            // A node that stores nothing does not pass the number on.
+            // A requester that stores nothing does not pass the count on, so it is safe to include
+            // the unmet nodes.
             None if is_client || self.membership.is_released(requester.id) => {
                 self.count_storing_nodes()
             }
@@ -141,7 +153,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The number of storing nodes that a peer counts, and that this storing node has never met: they
+    /// The number of storing nodes that a peer counts but this node has never met, because they
     /// have been down since this node was set up.
     fn count_unmet(&self) -> usize {
         if !self.may_have_unmet_nodes() {
@@ -152,7 +164,8 @@ impl<A: Address> Kademlia<A> {
         self.held_count().unwrap_or(0).saturating_sub(met)
     }
 
-    /// Whether this node counts from its own list, and absent nodes count.
+    /// Whether unmet nodes have to be added to this node's own list. That applies only to the
+    /// storing nodes of a cluster.
     fn may_have_unmet_nodes(&self) -> bool {
         self.config.network_kind == NetworkKind::Cluster && !self.relies_on_peers()
     }
@@ -165,15 +178,18 @@ impl<A: Address> Kademlia<A> {
         Some(others + usize::from(self.holder_id().is_some()))
     }
 
-    /// The greatest number of storing nodes that any peer has reported. A report holds after its peer
-    /// has failed, as this node may be on the small side of a partition now.
+    /// The highest number of storing nodes that any listed peer has reported, plus this node if it
+    /// stores records. A report stays valid after its peer stops answering, because this node may
+    /// be on the minority side of a partition.
     fn held_count(&self) -> Option<usize> {
         let others = self.storing_nodes.greatest_report(|_| true)?;
         Some(others + usize::from(self.holder_id().is_some()))
     }
 
-    /// A node that stores nothing is not notified when a machine leaves, and a new client has met no
-    /// machine that is down, so both take the number of storing nodes from a peer.
+    /// Whether this node takes the number of storing nodes from its peers instead of its own list.
+    ///
+    /// The list is unreliable on a node that stores nothing, which is not notified of departures,
+    /// and on a new client, which has not met the nodes that are down.
     pub(super) fn relies_on_peers(&self) -> bool {
         self.client_mode || !self.config.stores
     }
@@ -183,6 +199,7 @@ impl<A: Address> Kademlia<A> {
         if from.id == self.local_id() {
             return;
         }
+
         if response.sender_stores() == Some(false) {
             self.table.set_stores(from.id, false);
             if self.relies_on_peers() && self.storing_nodes.entry_of(from) == Some(from.id) {
@@ -190,13 +207,14 @@ impl<A: Address> Kademlia<A> {
             }
             return self.forget(from.id);
         }
+
         let is_storing = match response {
-            // A node in client mode keeps neither its records nor its count alive.
+            // A rejection, such as from a node in client mode, must not refresh the peer's entry.
             Response::Rejected(_) => return,
             Response::Stored { verdicts, .. } => verdicts.iter().any(Verdict::is_acknowledgement),
             Response::Space(_) | Response::Compared { .. } => true,
-            // A machine that votes on a read must count towards N, or it would take the place of
-            // an absent machine.
+            // A node that votes on a read must also count towards the size of the cluster.
+            // Otherwise its vote would stand in for the vote of an absent node.
             Response::Values { .. } => {
                 self.config.network_kind == NetworkKind::Cluster
                     && self.storing_nodes().len() < self.config.k
@@ -213,6 +231,7 @@ impl<A: Address> Kademlia<A> {
         if self.storing_nodes.on_response(from, is_storing, self.now) {
             self.emit(Event::StoringNodesChanged);
         }
+
         if let Response::Space(space) = response
             && !self.corrects_count(from, space.storing_nodes)
         {
@@ -220,8 +239,11 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Sends the departures to a peer that counts more nodes than this node, as it may have missed
-    /// them. Returns whether a later report is on its way, which then counts instead.
+    /// Sends FORGET requests to a peer that counts more nodes than this node does, because the peer
+    /// may have missed some departures.
+    ///
+    /// Returns whether a FORGET to the peer is in flight. If so, the caller ignores `count`,
+    /// because a newer report will follow.
     fn corrects_count(&mut self, peer: &Contact<A>, count: u8) -> bool {
         let listed = self.storing_nodes().len();
         if self.config.network_kind != NetworkKind::Cluster
@@ -231,8 +253,9 @@ impl<A: Address> Kademlia<A> {
             return false;
         }
 
-        // A node that stores nothing may not see a node return, so it sends only recent departures.
-        // A node that is stopping needs no count.
+        // A node that stores nothing may not notice that a departed node has returned, so it sends
+        // only recent departures. If it is also stopping, it no longer needs a count and sends
+        // none.
         let now = self.now.monotonic;
         let limit = if !self.relies_on_peers() {
             usize::MAX
@@ -246,11 +269,13 @@ impl<A: Address> Kademlia<A> {
             let task = self.single(peer.clone(), Request::Forget { id });
             self.start(None, task, None);
         }
+
         self.own_requests()
             .any(|(id, request)| id == peer.id && matches!(request, Request::Forget { .. }))
     }
 
-    /// The single requests that this node has in flight for itself, with their peers.
+    /// The in-flight standalone requests that this node started itself, rather than for the
+    /// application, each with its recipient.
     pub(super) fn own_requests(&self) -> impl Iterator<Item = (NodeId, &Request)> {
         self.queries.values().filter_map(|query| match &query.task {
             Task::Single(task) if query.id.is_none() => {
@@ -261,14 +286,16 @@ impl<A: Address> Kademlia<A> {
         })
     }
 
-    /// Takes the number of storing nodes that a peer counts.
+    /// Records the number of storing nodes that `peer` has reported.
     fn on_count_reported(&mut self, peer: NodeId, count: u8) {
         let is_cluster = self.config.network_kind == NetworkKind::Cluster;
         let relies_on_peers = self.relies_on_peers();
         let held = self.held_count();
         let previous = self.storing_nodes.greatest_report(|id| id == peer);
 
-        // A machine that first appears while all known machines are absent may never have met them.
+        // A peer that first appears while all known nodes are absent may never have met them. A
+        // node that relies on reports ignores such a peer if it counts only a minority of the
+        // cluster.
         let is_stranger = is_cluster && previous.is_none() && self.count_of_peers().is_none();
         if relies_on_peers
             && is_stranger
@@ -277,9 +304,11 @@ impl<A: Address> Kademlia<A> {
             return;
         }
 
-        // An absent peer cannot report a removal, so a peer that knew of as many machines speaks for
-        // it. A node that stores nothing is not notified of removals, so there any peer speaks for
-        // the machines on the list.
+        // An absent peer cannot lower its own report when a node is removed, so the new report also
+        // lowers the reports of absent peers, as long as they do not exceed `limit`. In a cluster,
+        // that requires `peer` to have known of at least as many nodes before. A node that stores
+        // nothing is not notified of removals, so it also lets any peer lower a report that is no
+        // larger than its own list.
         let limit = if !is_cluster {
             Some(usize::MAX)
         } else if relies_on_peers {
@@ -297,9 +326,10 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer has left, or says that another node is gone. This node may not have noticed that yet,
-    /// so the other node is forgotten in any case. If it is alive, it counts again after the repair
-    /// that follows.
+    /// Handles a FORGET request, in which `from` announces that it or another node has left.
+    ///
+    /// The node is forgotten even if it seems to be answering, because this node may not have
+    /// noticed the departure yet. If the node is in fact alive, the next repair adds it back.
     pub(super) fn on_forget_request(&mut self, from: NodeId, id: NodeId) {
         if id != from && self.is_answering(id) {
             self.repair_after_arrival();
@@ -307,7 +337,8 @@ impl<A: Address> Kademlia<A> {
         self.on_departed(id);
     }
 
-    /// A node has left, or the operator says that it is gone.
+    /// Forgets a node that has left or that the operator has removed. A cluster also remembers the
+    /// departure, to pass it on to peers that missed it.
     pub(super) fn on_departed(&mut self, id: NodeId) {
         if self.config.network_kind == NetworkKind::Cluster && id != self.local_id() {
             self.storing_nodes.on_departed(id);
@@ -322,9 +353,11 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Pings all storing nodes while there are fewer than k: a machine that was only cut off does not
-    /// announce its return, and a first node that was set up again knows no other. A private network
-    /// also forgets the nodes that have been absent for long.
+    /// Pings all storing nodes while fewer than k of them answer. In a private network, also
+    /// forgets the nodes that have been absent for a long time.
+    ///
+    /// The pings find nodes that would not make contact themselves: a node does not announce its
+    /// return after a partition, and a reinstalled first node knows no peers.
     pub(super) fn check_storing_nodes(&mut self) {
         let last_seen = self.now.unix - VANISHED_FOR;
         if self.config.network_kind == NetworkKind::Private
@@ -332,6 +365,7 @@ impl<A: Address> Kademlia<A> {
         {
             self.emit(Event::StoringNodesChanged);
         }
+
         if self.count_answering() < self.config.k {
             let all = self.storing_nodes().iter();
             self.probe_all(all.map(|node| node.contact.clone()).collect());
@@ -339,8 +373,9 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Asks the answering storing nodes how many nodes they count, until none of them counts more
-    /// than this node has met. A repair asks too, but seldom, and only once this node has records.
+    /// Asks the answering storing nodes for their counts, until no report exceeds the number of
+    /// nodes that this node has met. Repairs collect counts too, but only rarely, and only once
+    /// this node has records.
     fn ask_for_counts(&mut self) {
         let relies_on_peers = self.relies_on_peers();
         if !relies_on_peers && !self.may_have_unmet_nodes() {
@@ -371,7 +406,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A new machine of a small cluster counts from its answer on, and not only from the next repair.
+    /// Asks a new contact in a small cluster for its count. The response adds the contact to the
+    /// storing nodes without waiting for the next repair.
     pub(super) fn ask_new_contact_for_count(&mut self, contact: Contact<A>) {
         let is_small_cluster = self.config.network_kind == NetworkKind::Cluster
             && self.table.contacts().filter(|entry| entry.stores).count() <= self.config.k;
@@ -385,8 +421,8 @@ impl<A: Address> Kademlia<A> {
         self.start(None, task, None);
     }
 
-    /// The storing nodes that have failed within the [`GRACE_PERIOD`] and that no other node can
-    /// replace.
+    /// The storing nodes that writes should still try although they are considered down: they last
+    /// answered within the [`GRACE_PERIOD`], and no other node can replace them.
     pub(super) fn late_storing_nodes(&self) -> Vec<Seed<A>> {
         let is_late = |node: &&StoringNode<A>| {
             self.now.unix < node.last_seen + GRACE_PERIOD

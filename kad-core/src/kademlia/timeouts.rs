@@ -37,13 +37,16 @@ impl<A: Address> Kademlia<A> {
         self.timers.set(Timer::Request(handle), deadline);
     }
 
-    /// Bytes of a request or of its response got through (`sent`), or the request is queued for the
-    /// uplink.
+    /// Extends the deadlines of a request when the transport reports progress.
+    ///
+    /// If `sent` is false, the request is queued for the uplink. If it is true, a queued request
+    /// has now been sent or, for a request that was not queued, part of the response has arrived.
     pub(super) fn on_progress(&mut self, handle: Handle, sent: bool) {
         let now = self.now.monotonic;
         let Some(request) = self.requests.get_mut(handle) else {
             return;
         };
+
         let before = request.state;
         let is_response = sent && before != RequestState::Sending;
         if is_response && !request.kind.has_large_response() {
@@ -53,24 +56,29 @@ impl<A: Address> Kademlia<A> {
         if !sent {
             request.state = RequestState::Sending;
         } else if before == RequestState::Sending {
+            // The request has left the queue, so the peer's response time starts now.
             request.state = RequestState::Waiting;
             request.sent = now;
             self.uplink_progress = now;
         } else if now.since(request.sent) >= request.progress_limit() {
-            // A response of the largest size takes a while; one that never ends must not take
-            // longer.
+            // Stop extending the deadline once even the largest response should have arrived.
+            // Otherwise a peer could keep the request open forever by trickling bytes.
             return;
         }
+
         request.last_progress = now;
         self.uplink_busy_until = now + UPLINK_BUSY_TIME;
         self.timers
             .set(Timer::Request(handle), request.next_deadline());
+
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
-            // The time that records wait for the uplink of this node says nothing about peers.
+            // Time that records spend queued for the local uplink is not the peers' fault, so it
+            // restarts even a fixed query timeout.
             let is_own_delay = !is_response && request.kind.transfer() == Some(Direction::ToPeer);
             if is_own_delay || !query.has_fixed_deadline() {
                 query.timeout_from = now;
             }
+
             if is_response && let Some(lookup) = &mut query.lookup {
                 lookup.delays.on_answered(handle, &request.contact.address);
             }
@@ -78,11 +86,13 @@ impl<A: Address> Kademlia<A> {
                 self.timeouts
                     .on_large_read_progress(now.since(request.sent));
             }
+
             if !sent && before == RequestState::Abandoned {
                 // The uplink was slow and not the peer, so the query waits for the response again.
                 query.requests.push(handle);
             }
         }
+
         let peer = request.contact.id;
         let was_unresponsive = request.was_unresponsive;
         let query = request.query;
@@ -92,8 +102,10 @@ impl<A: Address> Kademlia<A> {
             self.requests
                 .on_transfer_progress(peer, Direction::FromPeer, now);
         }
+
         if was_unresponsive && !sent && before != RequestState::Sending {
-            // Another peer is asked immediately, as if the request had not been queued.
+            // The peer was already unresponsive, so ask another peer now instead of waiting for the
+            // request to leave the queue.
             self.hedge(handle);
         }
     }

@@ -1,4 +1,8 @@
-//! Which nodes count for the quorum of a query (`quorum.rs`), and how far this node has joined.
+//! Determines which nodes count for the quorum of a query (`quorum.rs`), and tracks the join.
+//!
+//! A quorum depends on the number of storing nodes, which a new node does not know yet. Operations
+//! therefore wait until the node has joined and, in a cluster, has asked its peers for the cluster
+//! size. Each query then starts with the contacts closest to its key as voters.
 
 use alloc::vec::Vec;
 
@@ -16,7 +20,7 @@ use crate::{Address, Contact, Key, Kind, NetworkKind, NodeId};
 /// The progress of the first join.
 #[derive(Debug, Default)]
 pub(super) struct Join {
-    /// Whether puts and gets wait.
+    /// Whether the join is in progress. Puts and gets wait until it ends.
     pub(super) is_running: bool,
     /// Whether the driver reports the join by [`Input::SetJoining`](crate::Input::SetJoining).
     is_reported_by_driver: bool,
@@ -24,8 +28,9 @@ pub(super) struct Join {
     survey: Survey,
 }
 
-/// The request for the size of a cluster, which precedes the first operation. A new node has met
-/// only the machines that answer, and would take the small side of a partition for the cluster.
+/// The progress of asking peers for the cluster size before the first operation. A new node only
+/// knows the nodes that have answered it, so it could otherwise mistake the minority side of a
+/// partition for the whole cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Survey {
     #[default]
@@ -37,7 +42,7 @@ enum Survey {
 /// Whether this node has the records that it should hold.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Records {
-    /// The node has never bootstrapped, as the first node of a network.
+    /// The node has never bootstrapped, for example because it is the first node of its network.
     #[default]
     Original,
     /// The node has bootstrapped, and its first repair has not ended.
@@ -68,8 +73,9 @@ impl<A: Address> Kademlia<A> {
             self.join.is_running = true;
             self.set_bootstrap_nodes(seeds.iter().map(|seed| Some(seed.id)).collect());
         } else if self.config.network_kind == NetworkKind::Open {
-            // The seeds include the contacts of the last run, which are missing until they answer.
-            // Other kinds of network remember their storing nodes.
+            // The seeds include the contacts from the previous run. Count them as absent until they
+            // answer, so that a restarted node does not assume that it is alone. Other kinds of
+            // network remember their storing nodes instead.
             for seed in seeds
                 .iter()
                 .filter(|seed| self.table.get(seed.id).is_none())
@@ -108,16 +114,18 @@ impl<A: Address> Kademlia<A> {
             for contact in Vec::from_iter(contacts.map(|entry| entry.contact.clone())) {
                 self.ask_for_count(contact);
             }
+
             self.join.survey = if self.is_surveying() {
                 Survey::Running
             } else {
                 Survey::Ended
             };
         }
+
         self.join.survey != Survey::Running
     }
 
-    /// A request of this node for the size of its cluster has ended.
+    /// Resumes the operations and queries that were waiting for a cluster size request to end.
     pub(super) fn on_size_reported(&mut self) {
         if self.join.survey == Survey::Running && !self.is_surveying() {
             self.join.survey = Survey::Ended;
@@ -137,8 +145,11 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Whether a query that has ended waits for the size of its cluster. A node that stores nothing is
-    /// not notified of departures, so it asks once before it reports that half of the nodes fail.
+    /// Whether a finished query must wait for an up-to-date cluster size before it reports its
+    /// result.
+    ///
+    /// A node that stores nothing is not notified when members leave. If half of the cluster seems
+    /// to be missing, the cluster may just have shrunk, so the node asks for the size once more.
     pub(super) fn waits_for_recount(&mut self, handle: Handle) -> bool {
         let query = &self.queries[handle];
         let is_awaited = query.id.is_some() && !query.is_reported;
@@ -162,6 +173,7 @@ impl<A: Address> Kademlia<A> {
                 voters.is_recounted = true;
             }
         }
+
         self.is_recounting()
     }
 
@@ -175,10 +187,12 @@ impl<A: Address> Kademlia<A> {
             return;
         }
 
-        // The other nodes speak for them until they answer a PING.
+        // Mark the contacts that failed in this query as failed in the routing table too. Until
+        // they answer a PING, the reports of the other nodes decide whether they count.
         for contact in busy {
             self.peer_failed(&contact, Referrers::default());
         }
+
         for contact in others {
             if !self
                 .own_requests()
@@ -206,7 +220,7 @@ impl<A: Address> Kademlia<A> {
         self.count_of_peers().is_none() && self.queries.values().any(asks_for_size)
     }
 
-    /// What an answer of this node proves about records of a kind that it does not return.
+    /// How much a reader can conclude if this node returns no record of this kind.
     pub(super) fn coverage(&self, kind: Kind) -> Coverage {
         let class = kind.replicas();
         if self.holder_id().is_none() {
@@ -221,7 +235,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The voters of a query that begins now.
+    /// The initial voters for a new query.
     pub(super) fn voters(&mut self, key: Key) -> Voters {
         let mut voters = Voters::new(self.config.network_kind, self.config.k);
         let reach = holders::reach(self.config.k);
@@ -244,7 +258,7 @@ impl<A: Address> Kademlia<A> {
         voters
     }
 
-    /// Why storing nodes may exist beyond the routing table.
+    /// The reason to believe that there are storing nodes outside the routing table, if any.
     pub(super) fn absence(&self) -> Option<Reason> {
         let is_contact = |id| self.table.get(id).is_some();
         let mut storing_nodes = self.storing_nodes().iter();
@@ -252,24 +266,26 @@ impl<A: Address> Kademlia<A> {
             return Some(Reason::PeersLost);
         }
 
-        // After its first repair, a node has the list of its cluster. A peer that is not on the list
-        // was replaced, or stores nothing.
+        // After its first repair, a node knows all members of its cluster. Any other missing peer
+        // was replaced or stores nothing.
         if self.config.network_kind == NetworkKind::Cluster && self.join.records == Records::Fetched
         {
             return None;
         }
+
         self.membership.absence(is_contact, self.now.monotonic)
     }
 
-    /// Whether this node has no storing contact, and is not [alone](crate::quorum). Its writes then fail,
-    /// unless they ask for a quorum of 1.
+    /// Whether this node has no storing contact although it is not [alone](crate::quorum) in its
+    /// network. Its writes then fail unless they ask for a quorum of 1.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         !self.table.contacts().any(|entry| entry.stores) && self.absence().is_some()
     }
 
-    /// Whether enough storing nodes answer for a majority, or this node is [alone](crate::quorum).
-    /// It judges by the latest request to each contact, and sends nothing.
+    /// Whether a majority of the storing nodes is reachable (a majority of k, if there are more
+    /// than k), or this node is [alone](crate::quorum). This is based on the latest request to each
+    /// contact, and sends nothing.
     #[must_use]
     pub fn has_majority(&self) -> bool {
         let storing = || self.table.contacts().filter(|entry| entry.stores);
@@ -292,11 +308,12 @@ impl<A: Address> Kademlia<A> {
         self.table.is_empty() || alive.take(k).count() + local < majority(nodes.min(k))
     }
 
-    /// Passes the size of a cluster to a query, as the query may have met further machines.
+    /// Updates a query's copy of the cluster size, because more members may have been discovered.
     pub(super) fn update_cluster_size(&mut self, handle: Handle) {
         if self.config.network_kind == NetworkKind::Open {
             return;
         }
+
         let size = self.count_for_quorums();
         if let Some(voters) = self.voters_of(handle) {
             voters.cluster_size = size;
@@ -311,6 +328,7 @@ impl<A: Address> Kademlia<A> {
             RequestEnd::NotAServer | RequestEnd::Excluded => Reason::StoresNothing,
             _ => self.membership.reason_for_silence(peer.id),
         };
+
         if let Some(voters) = self.voters_of(handle) {
             voters.on_failure(peer.id, reason);
             if end.is_timeout() {
@@ -319,7 +337,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A peer has said that it stops, or has become a client. A cluster still counts it.
+    /// Handles a peer that has announced its shutdown or switched to client mode. In a cluster, the
+    /// peer still counts towards quorums.
     pub(super) fn on_peer_stopped(&mut self, id: NodeId) {
         if self.config.network_kind == NetworkKind::Private {
             self.forget(id);
@@ -328,7 +347,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The absence of this peer no longer suggests a partition.
+    /// Stops treating the absence of this peer as a sign of a partition.
     pub(super) fn release(&mut self, id: NodeId) {
         if self.table.get(id).is_some() || self.membership.expects(id) {
             self.membership.release(id);

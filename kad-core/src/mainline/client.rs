@@ -433,7 +433,8 @@ impl Client {
 
     fn on_response(&mut self, now: Now, transaction: &Transaction, mut response: Response) {
         let from = transaction.to;
-        // A public node must not direct this one into its private network.
+
+        // A public node must not be able to direct this node to addresses in a private network.
         let scope = if Scope::Global.admits(from) {
             Scope::Global
         } else {
@@ -444,7 +445,10 @@ impl Client {
         response.peers.retain(is_usable);
         response.peers.sort_unstable();
         response.peers.dedup();
-        // Otherwise a host could return itself under ever closer ids, with made-up nodes each time.
+
+        // Accept referrals only from a host's first answer in an operation, and only one contact
+        // per host. Otherwise a host could prolong the lookup by returning itself under ever closer
+        // ids, with made-up nodes each time.
         let operation = transaction
             .operation
             .and_then(|id| self.operations.get(&id));
@@ -459,6 +463,7 @@ impl Client {
                 closer.push(Contact::new(id.to_node_id(), address));
             }
         }
+
         let mut pings = Vec::new();
         if let Timer::Core(request, expected) = transaction.timer {
             let input = transaction.input(now, request, expected, response.id, closer);
@@ -468,7 +473,8 @@ impl Client {
                 return;
             }
         } else if let (Query::FindNode(_), Some(id)) = (&transaction.query, response.id) {
-            // Only the state machine adds contacts, once they have answered it.
+            // The state machine did not send this request, and only adds contacts that have
+            // answered its own requests. Have it ping the responder and some of the returned nodes.
             closer.truncate(CONTACTS_PER_RESPONDER);
             closer.push(Contact::new(id.to_node_id(), from));
             let ping = |contact| {
@@ -477,6 +483,7 @@ impl Client {
             };
             pings.extend(closer.into_iter().map(ping));
         }
+
         let Some(id) = response.id else { return };
         let answer = Answer {
             id,
@@ -486,6 +493,7 @@ impl Client {
             peers: response.peers,
             token: response.token,
         };
+
         for (id, operation) in &mut self.operations {
             // Concurrent lookups of one target share their answers.
             if transaction.operation == Some(*id)

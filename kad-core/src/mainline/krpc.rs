@@ -68,7 +68,7 @@ impl Query {
         }
     }
 
-    /// The datagram, marked as read-only (BEP 43).
+    /// Encodes the query as a datagram, with the sender marked as read-only (BEP 43).
     pub(super) fn encode(&self, transaction: TransactionId, sender: Id) -> Vec<u8> {
         let mut arguments = alloc::vec![("id", string(&sender.0))];
         let method = match self {
@@ -118,6 +118,7 @@ impl Query {
                 "put"
             }
         };
+
         dictionary(alloc::vec![
             ("a", dictionary(arguments)),
             ("q", string(method.as_bytes())),

@@ -1,4 +1,4 @@
-//! What a put writes, its options, and how a record is made of both.
+//! The inputs of a put (a draft and its options), and how a draft becomes a signed record.
 
 use alloc::sync::Arc;
 
@@ -23,7 +23,7 @@ pub enum Draft {
     Pair {
         /// The key pair that signs this version.
         writer: Arc<Keypair>,
-        /// The key, with 1 to 1,024 bytes.
+        /// The key, 1 to 1,024 bytes long.
         key: Bytes,
         /// The value, of at most 64 KiB; `None` deletes the pair.
         value: Option<Bytes>,
@@ -32,7 +32,7 @@ pub enum Draft {
     Signed {
         /// The owner.
         owner: Arc<Keypair>,
-        /// The name among the records of the owner, of at most 64 bytes.
+        /// A name of up to 64 bytes that distinguishes this record from the owner's other records.
         salt: Bytes,
         /// The value, of at most 64 KiB; `None` deletes the record.
         value: Option<Bytes>,
@@ -43,7 +43,7 @@ pub enum Draft {
     Provider {
         /// The provider.
         provider: Arc<Keypair>,
-        /// The key of what it provides.
+        /// The key of the provided content.
         key: Key,
         /// The payload, of at most 1 KiB; `None` withdraws the announcement.
         payload: Option<Bytes>,
@@ -98,8 +98,10 @@ impl Draft {
         }
     }
 
-    /// Makes the record that follows `previous`. It gets `version`, unless the draft has its own.
-    /// A key-value pair expires at `outlives`, or at its end if that is later.
+    /// Builds and signs the record that follows `previous`.
+    ///
+    /// `version` is used unless the draft specifies a version. A key-value pair is readable for
+    /// `ttl`, but its holders keep it at least until `outlives`.
     pub(super) fn sign(
         &self,
         previous: Option<&Record>,
@@ -121,8 +123,10 @@ impl Draft {
                     value: self.value(),
                 };
 
-                // A hostile writer may have used the greatest version that the holders accept, and
-                // their clocks may be ahead of this clock.
+                // A hostile writer may have used the highest version or the latest expiry that the
+                // holders accept, and their clocks may be ahead of the local clock. To be able to
+                // outbid that writer, validate the new record against a clock that is just far
+                // enough ahead, by at most `MAX_CLOCK_SKEW`.
                 let mut latest = UnixTime::from_micros(version);
                 if pair.expiry != UnixTime::NEVER {
                     latest = latest.max(pair.expiry - rules.max_ttl);
@@ -173,26 +177,28 @@ pub struct PutOptions {
     /// Whether this node takes a *lease*: it keeps a replica, and stores the record again before it
     /// expires. The TTL must then be at least 10 s. Default false.
     ///
-    /// A new version of a leased record stays leased, also without this option. Only a key-value
-    /// pair that is not a lease ends the lease of its predecessor.
+    /// A new version of a leased record stays leased even without this option. Key-value pairs are
+    /// the exception: writing a version that is not republished ends the previous lease.
     pub republish: bool,
-    /// The number of acknowledgements after which the put returns, and without which it fails.
-    /// Default: the [quorum rule](crate::quorum). With this option, a put also proceeds after a
-    /// read that is not confirmed. The put of a key-value pair still waits for a read quorum of
-    /// acknowledgements while it can get them, as only these show that its version is the newest.
-    pub quorum: Option<usize>,
-    /// Whether the put returns only when all holders have answered or failed. It needs no more
-    /// acknowledgements for that. Default false.
-    pub wait_for_all: bool,
-    /// Compare-and-swap: writes a signed record only if this is its newest version; 0 if it has no
-    /// version.
+    /// The number of acknowledgements that the put needs to succeed. Defaults to the [quorum
+    /// rule](crate::quorum).
     ///
-    /// The put asks all holders, and succeeds if it has a quorum and no holder has a newer version
-    /// afterwards. That detects concurrent writers, but elects no winner: all writers may get a
-    /// conflict, and the value of such a writer may prevail.
+    /// With an explicit quorum, the put proceeds even if its initial read misses the read quorum.
+    /// The put of a key-value pair still waits for a read quorum of acknowledgements as long as it
+    /// can get them, because fewer would not show that its version is the newest.
+    pub quorum: Option<usize>,
+    /// Whether the put returns only after every holder has answered or failed. This does not change
+    /// the number of acknowledgements needed to succeed. Default false.
+    pub wait_for_all: bool,
+    /// Compare-and-swap: writes a signed record only if this is its current version. Use 0 for a
+    /// record that must not exist yet.
+    ///
+    /// The put asks all holders, and succeeds if it reaches a quorum and no holder has a newer
+    /// version afterwards. This detects concurrent writers but does not elect a winner: every
+    /// writer may get a conflict, and a value may prevail even though its put reported a conflict.
     pub expected: Option<u64>,
-    /// A limit on the replication factor by which the put is judged. The record still gets all
-    /// replicas of its own class. Default [`ReplicaClass::All`].
+    /// Caps the replication factor that is used to decide whether the put has succeeded. The record
+    /// is still replicated according to its own class. Default [`ReplicaClass::All`].
     pub replication_factor: ReplicaClass,
 }
 
@@ -257,8 +263,8 @@ pub struct Writer {
     pub rules: Rules,
     /// The keys with which the driver's store [reissues](crate::record::reissue) leased records.
     pub signers: Arc<[Keypair]>,
-    /// The time since the Unix epoch at the start of the put, from which it derives versions in
-    /// microseconds. Default: [`Now::unix`](crate::Now::unix), which has whole seconds.
+    /// The time since the Unix epoch at the start of the put. Version numbers are derived from it
+    /// in microseconds. Defaults to [`Now::unix`](crate::Now::unix), which only has whole seconds.
     pub clock: Option<Duration>,
 }
 

@@ -7,8 +7,10 @@ use core::fmt;
 use crate::quorum::{ReplicaCount, Shortfall};
 use crate::{Duration, QueryError, RecordError};
 
-/// A failed put. It has added a lease only for a key-value pair that may spread, as that pair
-/// ends the lease of its predecessor.
+/// The error of a failed put.
+///
+/// A failed put normally leaves no new lease behind. The exception is a key-value pair that may
+/// still spread: it ends the previous writer's lease, so this node has to republish it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutError {
@@ -30,7 +32,8 @@ pub enum PutErrorKind {
         /// The shortest TTL with these options.
         min: Duration,
     },
-    /// This node lacks the key that signs the record, or its type returns no fresh value.
+    /// This node cannot republish the record, because it lacks the signing key or the record type
+    /// does not return a fresh value.
     NotRepublishable,
     /// A compare-and-swap needs a signed record with a later version than the expected version.
     NotASuccessor,
@@ -38,8 +41,8 @@ pub enum PutErrorKind {
     Denied(String),
     /// The rate limit is exceeded: 1 write/s per key, with a burst of 14.
     RateLimited,
-    /// The record has a newer version, another version than expected, or another value with the
-    /// same version.
+    /// The holders have a newer version, a version other than the expected version, or a different
+    /// value with the same version number.
     Conflict {
         /// The version that the holders have; `None` if they have no record.
         current: Option<u64>,

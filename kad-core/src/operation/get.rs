@@ -1,7 +1,9 @@
-//! The steps of a read.
+//! The state machine of a get.
 //!
-//! Holders change, so a quorum may have an older version than an earlier quorum. A read therefore
-//! compares its result with the newest version that this node has seen, and never goes back.
+//! A get runs a query and compares the result with the newest version that this node has seen
+//! (`version_cache.rs`). The holders of a key change over time, so a quorum can return an older
+//! version than an earlier quorum did. In that case the get returns the cached version, which keeps
+//! reads monotonic, and has that version stored again.
 
 use alloc::boxed::Box;
 
@@ -27,9 +29,10 @@ pub(crate) struct Search {
 #[derive(Debug)]
 pub(crate) struct Get<A> {
     pub(crate) search: Search,
-    /// The result of the query and a newer cached version, while the driver checks that version.
+    /// The query result and a newer cached version, kept while the driver validates that version.
     checking: Option<(Found<A>, Record)>,
-    /// A pair that has ended by this node's clock, while the clocks of peers are read.
+    /// A result whose pair has reached the end of its TTL according to the local clock, kept while
+    /// the clocks of peers are read.
     ended: Option<Box<Found<A>>>,
 }
 
@@ -44,7 +47,8 @@ impl<A> Get<A> {
         }
     }
 
-    /// Takes the reply to the previous step. The result may be unconfirmed and empty.
+    /// Advances the read with the reply to its previous action. A missed quorum is not an error
+    /// here, even if nothing was found.
     pub(crate) fn advance(&mut self, reply: Reply<A>, cx: &mut Context<'_>) -> GetStep<A> {
         match (reply, self.checking.take()) {
             (Reply::Ready, _) => Step::Do(Action::Find(self.search)),
@@ -57,6 +61,7 @@ impl<A> Get<A> {
         }
     }
 
+    /// Compares the result of the query with the version cache.
     fn on_found(&mut self, found: Found<A>, cx: &mut Context<'_>) -> GetStep<A> {
         let Search {
             key, kind, read, ..
@@ -70,12 +75,14 @@ impl<A> Get<A> {
             .versions
             .newest(Slot::new(key, kind), held.cloned(), cx.now.unix)
         {
-            // A cluster may have dropped the tombstone that has replaced the cached version.
+            // The holders have nothing. In a cluster, the pair may have been deleted and its
+            // tombstone dropped since, so returning the cached version could resurrect it.
             Some(cached) if held.is_none() && is_pair_of_cluster(&cached, cx) => {
                 cx.versions.forget(cached.slot());
                 Step::Done(Ok(found))
             }
-            // The driver may no longer accept a version that it has accepted before.
+            // The cached version is newer. Validate it again before returning it, because the
+            // driver may no longer accept it.
             Some(cached) if Some(&cached) != held => {
                 self.checking = Some((found, cached.clone()));
                 Step::Do(Action::Store(StoreOp::Check {
@@ -87,6 +94,8 @@ impl<A> Get<A> {
         }
     }
 
+    /// Returns the cached version if the driver still accepts it, and the holders' version if the
+    /// driver refuses it.
     fn on_checked(
         reply: &StoreReply,
         mut found: Found<A>,
@@ -111,7 +120,8 @@ impl<A> Get<A> {
         Ok(found)
     }
 
-    /// Like [`advance`](Self::advance), with the result for the application.
+    /// Like [`advance`](Self::advance), but for a get that the application started. Also fails if a
+    /// wrong clock or a missed quorum would make the result misleading.
     pub(crate) fn advance_for_application(
         &mut self,
         reply: Reply<A>,
@@ -126,7 +136,8 @@ impl<A> Get<A> {
             },
         };
 
-        // Holders keep a pair after its end, so only their clocks confirm that it has ended.
+        // Holders keep serving a pair after its TTL has ended, so a local clock that is ahead would
+        // make a live pair look absent. Check with the clocks of peers first.
         if let Some(pair) = found.records.first()
             && pair.kind() == Kind::KeyValue
             && !pair.is_tombstone()
@@ -145,11 +156,15 @@ impl<A> Get<A> {
                 }
             }
         }
+
         Step::Done(self.conclude(found, cx.now.unix))
     }
 
-    /// Without a quorum, neither an empty result nor a deletion shows that the key has no value.
-    /// If answers were discarded for their dates, the result is known to be outdated.
+    /// Turns a missed quorum into an error if the result cannot be trusted.
+    ///
+    /// Without a quorum, neither an empty result nor a tombstone proves that the key has no value.
+    /// The read also fails if it missed the quorum because answers were discarded for their
+    /// timestamps.
     fn conclude(&self, found: Found<A>, now: UnixTime) -> Result<Found<A>, QueryError> {
         let has_found = match (self.search.read, self.search.kind) {
             (Read::CountReplicas, _) => !found.holders.is_empty(),

@@ -1,4 +1,16 @@
-//! The steps of a write. The kinds of record differ only in this table:
+//! The state machine of a put.
+//!
+//! [`Put::advance`] takes the reply to one action and returns the next action. The steps are:
+//!
+//! 1. `check_clock` makes sure that peers would accept the record's timestamps.
+//! 2. `begin` applies the rate limit, and `read` fetches the current version if it is needed.
+//! 3. `sign` builds the record, and `check` asks the driver to approve it.
+//! 4. `send` writes the record to the holders (`query/store.rs`).
+//! 5. `on_sent` examines their verdicts. If they report a newer version, `verify` reads it.
+//! 6. `judge` decides between success, failure and a retry with a higher version (`outbid`).
+//! 7. `finish` ends the lease if this node should no longer republish the record.
+//!
+//! The kinds of record differ as follows:
 //!
 //! | draft | reads first | if holders have a newer version |
 //! |---|---|---|
@@ -8,10 +20,11 @@
 //! | provider | no | outbids it |
 //! | finished record | for a compare-and-swap | conflict |
 //!
-//! The first version of a pair is *blind*: its number is the clock, and its holders check that it
-//! follows the version that they have. If they object, the put reads that version and outbids it.
-//! Only after such a read can the put know that a greater version is of a concurrent write, and not
-//! of an earlier writer whose clock is ahead.
+//! The first attempt to write a pair is normally *blind*: it skips the read, uses the clock as the
+//! version number, and leaves it to the holders to check that the version is newer than theirs. If
+//! they object, the put reads their version and outbids it. A blind put cannot treat the higher
+//! version as a concurrent write, because it may come from an earlier writer whose clock is ahead.
+//! Only a version that appears after a confirmed read can count as concurrent.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -37,28 +50,30 @@ use crate::{
     StoreOp, StoreReply, UnixTime, Verdict,
 };
 
-/// The most versions that one put sends.
+/// The maximum number of versions that one put sends.
 const MAX_ATTEMPTS: usize = 4;
 
-/// The shortest TTL, as records have their dates in whole seconds.
+/// The minimum TTL. Record timestamps have a resolution of one second.
 const MIN_TTL: Duration = Duration::from_secs(1);
 
-/// The pause after another writer has used up the versions or the write rate of one second.
+/// The delay before a retry, when holders have refused a version because of their rate limit or
+/// because it is too far ahead of their clocks.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// One version on its way to the holders.
+/// A request to send one version of a record to its holders.
 #[derive(Debug)]
 pub(crate) struct Write {
     pub(crate) record: Record,
     pub(crate) expected: Option<u64>,
     pub(crate) republish: bool,
     pub(crate) wait: Wait,
-    /// The explicit quorum, which [`Wait::All`] does not show.
+    /// The caller's explicit quorum. Separate from `wait`, because [`Wait::All`] carries no number.
     pub(crate) quorum: Option<usize>,
     /// Whether the record is a key-value pair whose predecessor was not read.
     pub(crate) is_blind: bool,
-    /// Whether the writer checks reports of newer versions by a read. A single report then ends
-    /// the wait for a quorum of acknowledgements.
+    /// Whether the writer verifies reports of a newer version by reading it. If so, the query can
+    /// return once acknowledgements and reports together reach the write quorum, even if there is
+    /// only one report.
     pub(crate) verifies_conflicts: bool,
 }
 
@@ -69,7 +84,8 @@ pub(crate) struct Put<A> {
     options: PutOptions,
     /// The TTL, unless the record is permanent.
     ttl: Duration,
-    /// Whether this is the put of a pair, and its holders are taken to accept permanent versions.
+    /// Whether the draft is a pair and its holders are assumed to be a cluster, which accepts
+    /// versions that never expire.
     is_in_cluster: bool,
     /// Whether holders have refused a version that never expires.
     is_permanence_refused: bool,
@@ -80,11 +96,12 @@ pub(crate) struct Put<A> {
     record: Record,
     /// The newest known version before this put.
     previous: Option<Record>,
-    /// The latest expiry of the earlier versions that this put has met.
+    /// The latest expiry of any earlier version that this put has seen. The new version must not
+    /// expire sooner, or the earlier version could reappear.
     outlives: UnixTime,
-    /// Whether this is the put of a pair, and no quorum has been read since it began.
+    /// Whether this put writes a pair without having read the current version from a quorum.
     is_blind: bool,
-    /// Whether a read has not found the newer version that holders have reported.
+    /// Whether holders reported a newer version that the verifying read then failed to find.
     has_false_report: bool,
     /// Whether the slot had a lease before this put.
     was_leased: bool,
@@ -93,24 +110,25 @@ pub(crate) struct Put<A> {
     state: State<A>,
 }
 
-/// What a put waits for.
+/// The step that a put is in.
 #[derive(Debug)]
 enum State<A> {
-    /// Its turn.
+    /// Waiting for the node to join, or for earlier puts to the same slot.
     Queued,
-    /// The clocks of peers.
+    /// Reading the clocks of peers.
     ReadingClocks,
-    /// The newest version, which the new version has to follow.
+    /// Reading the current version, which the new version has to follow.
     Reading(Get<A>),
-    /// The driver's approval of the record.
+    /// Waiting for the driver to approve the record.
     Checking,
-    /// The verdicts of the holders.
+    /// Waiting for the verdicts of the holders.
     Sending,
-    /// The newest version after the write, as the versions in verdicts are not signed.
+    /// Reading the record after the write. The version numbers in verdicts are not signed, so only
+    /// the record itself proves that a newer version exists.
     Verifying(Get<A>, Box<Stored<A>>),
-    /// The end of the pause before the next attempt.
+    /// Sleeping before the next attempt.
     Pausing,
-    /// The end of a lease, before the put returns this result.
+    /// Waiting for the store to end a lease, after which the put returns this result.
     EndingLease(Result<Written<A>, PutErrorKind>),
 }
 
@@ -118,7 +136,8 @@ enum State<A> {
 type Next<A> = Result<Step<Written<A>>, PutErrorKind>;
 
 impl<A: Address> Put<A> {
-    /// Validates the arguments, so that a mistake is reported whatever the state of the network.
+    /// Creates a put. The arguments are validated here, so that a caller's mistake is reported
+    /// regardless of the state of the network.
     pub(crate) fn new(
         draft: Draft,
         mut options: PutOptions,
@@ -139,8 +158,9 @@ impl<A: Address> Put<A> {
                 .unwrap_or_else(|| DEFAULT_TTL.min(rules.max_ttl)),
         };
 
-        // A tombstone takes over the lease of its slot. Otherwise this node would republish an
-        // older version, which would outlive the tombstone.
+        // A pair without a TTL is kept alive by republishing. A tombstone takes over the lease of
+        // its slot, or this node would keep republishing an older version beyond the tombstone's
+        // expiry.
         options.republish |= is_deletion || is_lasting_pair;
         let min = if options.republish && !is_deletion {
             MIN_REPUBLISH_TTL
@@ -148,7 +168,8 @@ impl<A: Address> Put<A> {
             MIN_TTL
         };
 
-        // The TTL of a finished record is the remaining time, and a second may have just ended.
+        // If a finished record has no issue time, `ttl` is its remaining time. Allow for the clock
+        // having ticked to the next second since the record was made.
         let tolerance = match &draft {
             Draft::Record(record) if record.issued().is_none() => MIN_TTL,
             _ => Duration::ZERO,
@@ -160,6 +181,8 @@ impl<A: Address> Put<A> {
             return Err(RecordError::BadTtl.into());
         }
 
+        // Signing checks the draft against the network's rules. The record is signed again later if
+        // the put has to wait or finds a predecessor.
         let clock = writer.clock.unwrap_or_else(|| now.unix.since_epoch());
         let record = draft.sign(
             None,
@@ -169,9 +192,13 @@ impl<A: Address> Put<A> {
             rules,
             now.unix,
         )?;
+
         if options.republish && !is_republishable(&record, &writer.signers, rules, now.unix) {
             return Err(PutErrorKind::NotRepublishable);
         }
+
+        // Compare-and-swap only works on signed records. A finished record cannot be renumbered, so
+        // its version must already be higher than the expected version.
         let may_follow = |expected| match &draft {
             Draft::Signed { .. } => true,
             _ => record.kind() == Kind::Signed && record.version() > expected,
@@ -199,14 +226,14 @@ impl<A: Address> Put<A> {
         })
     }
 
-    /// The slot in which no other put may run meanwhile. Concurrent puts could sign the same
-    /// version, and a failed put could end the lease of another put.
+    /// The slot to which this put needs exclusive access, if any. Concurrent puts could sign the
+    /// same version number, and a failed put could end the lease of another put.
     pub(crate) fn exclusive_slot(&self) -> Option<Slot> {
         let is_exclusive = self.record.kind() != Kind::Immutable || self.options.republish;
         is_exclusive.then(|| self.record.slot())
     }
 
-    /// Takes the reply to the previous step.
+    /// Advances the put with the reply to its previous action.
     pub(crate) fn advance(
         &mut self,
         reply: Reply<A>,
@@ -237,8 +264,11 @@ impl<A: Address> Put<A> {
         }
     }
 
-    /// Begins once the peers are known to accept the dates of the record. A version from the future
-    /// must not reach any store: when its time comes, it would replace all writes since.
+    /// Begins the put once peers are known to accept the record's timestamps. `has_asked` is true
+    /// if this put has already tried to read their clocks.
+    ///
+    /// A version dated in the future must not reach any store, because once that date arrives it
+    /// would replace everything written in the meantime.
     fn check_clock(&mut self, has_asked: bool, cx: &mut Context<'_>) -> Next<A> {
         if self.record.kind() == Kind::Immutable || cx.contacts == 0 {
             return self.begin(cx);
@@ -249,7 +279,7 @@ impl<A: Address> Put<A> {
         match cx.clocks.agreement(cx.now, accepts) {
             Agreement::Agreed => self.begin(cx),
             Agreement::Disagreed if has_asked => Err(QueryError::WrongClock.into()),
-            // No peer answers, so the quorum decides.
+            // No peer has reported its clock. Go ahead, and let the quorum decide.
             Agreement::Unknown if has_asked => {
                 cx.lacks_peers = true;
                 self.begin(cx)
@@ -258,20 +288,22 @@ impl<A: Address> Put<A> {
         }
     }
 
-    /// Whether a peer with this clock would accept and serve a record that is written `now`.
+    /// Whether a peer whose clock reads `peers_time` would accept and serve a record written `now`.
     fn is_valid_at(&self, peers_time: UnixTime, now: UnixTime) -> bool {
         let (issued, end) = match &self.draft {
             Draft::Record(record) => (record.issued().unwrap_or(now), record.end()),
-            // A writer that is further behind cannot read the version that it has to outbid.
+            // A writer whose clock is more than `MAX_CLOCK_SKEW` behind would reject the current
+            // version as postdated, and so could not outbid it.
             Draft::Pair { .. } => (now, now + self.ttl.min(MAX_CLOCK_SKEW)),
             _ => (now, now + self.ttl),
         };
         (issued - MAX_CLOCK_SKEW..end).contains(&peers_time)
     }
 
+    /// Applies the rate limit, then either reads the current version or proceeds to the check.
     fn begin(&mut self, cx: &mut Context<'_>) -> Next<A> {
-        // The writer's limit is below the limit of the holders, so it sends no version that only
-        // some holders accept.
+        // Writers have a stricter rate limit than holders, to avoid sending a version that some
+        // holders accept and others refuse.
         let slot = self.record.slot();
         if slot.kind != Kind::Immutable {
             if cx
@@ -287,7 +319,8 @@ impl<A: Address> Put<A> {
         self.is_in_cluster = matches!(self.draft, Draft::Pair { .. })
             && cx.config.network_kind == NetworkKind::Cluster;
 
-        // A put that is likely to fail reads first, so that it fails while it has changed nothing.
+        // If too few peers are reachable, read first instead of writing blindly. The put then fails
+        // before it has changed anything.
         self.is_blind = self.sets_pair() && !cx.lacks_peers;
         let has_predecessor = matches!(self.draft, Draft::Pair { .. } | Draft::Signed { .. });
         if self.is_blind {
@@ -296,7 +329,8 @@ impl<A: Address> Put<A> {
             return self.read(self.get(Read::Quorum), Reply::Ready, cx);
         }
 
-        // The wait for the join, or for an earlier put, must not shorten the TTL.
+        // The record from `new` must be signed again if it has to follow a cached version, needs a
+        // cluster's expiry, or has lost part of its TTL while the put was waiting.
         let cached = self.previous.as_ref().map(|previous| previous.version());
         if cached.is_some() || self.is_in_cluster || cx.now.monotonic > self.started.1 {
             self.sign(cached.unwrap_or(0), cx.now)?;
@@ -308,7 +342,7 @@ impl<A: Address> Put<A> {
         matches!(self.draft, Draft::Pair { value: Some(_), .. })
     }
 
-    /// Whether the holders keep this pair or its deletion for good.
+    /// Whether the holders keep this pair or its tombstone indefinitely.
     fn is_permanent(&self) -> bool {
         self.is_in_cluster && (self.options.ttl.is_none() || !self.sets_pair())
     }
@@ -327,6 +361,7 @@ impl<A: Address> Put<A> {
         })
     }
 
+    /// Advances the read of the current version, and signs its successor when the read is done.
     fn read(&mut self, mut get: Get<A>, reply: Reply<A>, cx: &mut Context<'_>) -> Next<A> {
         let result = match get.advance(reply, cx) {
             Step::Do(action) => return Ok(self.wait(State::Reading(get), action)),
@@ -334,7 +369,8 @@ impl<A: Address> Put<A> {
         };
         self.previous = self.predecessor(result, cx)?;
 
-        // No valid version can outbid a postdated pair, so its holders give it up for the new version.
+        // Ignore a pair that is dated in the future. No valid version can outbid it, so its holders
+        // let the new version replace it anyway.
         self.previous.take_if(|previous| {
             previous.kind() == Kind::KeyValue && previous.is_postdated(cx.now.unix)
         });
@@ -342,7 +378,8 @@ impl<A: Address> Put<A> {
         let newest = current.unwrap_or(0);
 
         match self.options.expected {
-            // The expected version may have reached only a few holders.
+            // The expected version may have reached only a few holders, so ask all holders before
+            // reporting a conflict.
             Some(expected) if expected > newest && get.search.read != Read::All => {
                 return self.read(self.get(Read::All), Reply::Ready, cx);
             }
@@ -350,12 +387,15 @@ impl<A: Address> Put<A> {
             _ => {}
         }
 
+        // A retry must also exceed the version that this put has already sent.
         let sent = if self.attempts > 0 {
             self.record.version()
         } else {
             0
         };
         self.sign(newest.max(sent), cx.now)?;
+
+        // If the caller chose the version number, the record can still lose to its predecessor.
         if self
             .previous
             .as_ref()
@@ -363,22 +403,26 @@ impl<A: Address> Put<A> {
         {
             return Err(PutErrorKind::Conflict { current });
         }
+
         Ok(self.check())
     }
 
-    /// The version that the first read has found. If that read has no quorum, the write would have
-    /// none either, so the put fails while it has changed nothing.
+    /// Extracts the current version from the read that precedes the write. If the read missed its
+    /// quorum, the write probably would too, so by default the put fails before it changes
+    /// anything.
     fn predecessor(
         &self,
         read: Result<Found<A>, QueryError>,
         cx: &Context<'_>,
     ) -> Result<Option<Record>, QueryError> {
-        // If the clocks agree, then the holders have a postdated version, which a write replaces.
+        // The read may have missed its quorum because answers had invalid timestamps. Unless the
+        // local clock is behind, the holders have a postdated version, which the write can replace.
         let may_replace = |shortfall: Shortfall| {
             shortfall.is_caused_by(Reason::Clock)
                 && self.options.expected.is_none()
                 && !cx.clocks.may_be_behind(cx.now, cx.config.network_kind)
         };
+
         match read {
             Ok(Found {
                 shortfall: Some(shortfall),
@@ -387,7 +431,8 @@ impl<A: Address> Put<A> {
                 Err(QueryError::QuorumNotMet(shortfall))
             }
             Ok(mut found) => Ok(found.records.pop()),
-            // Holders report the postponed version if it is newer.
+            // The local validator cannot decide about the current version yet. Write anyway,
+            // because the holders will report that version if it is newer.
             Err(QueryError::Undecided) if self.options.expected.is_none() => Ok(None),
             Err(error) => Err(error),
         }
@@ -412,7 +457,8 @@ impl<A: Address> Put<A> {
         Ok(())
     }
 
-    /// The earliest expiry of a pair; `retention.rs` has the table.
+    /// The time until which holders must keep a new version of a pair so that it hides older
+    /// versions. `retention.rs` lists the cases.
     fn remembered_until(&self, now: UnixTime) -> UnixTime {
         let previous = self.previous.as_ref().map(|previous| previous.expiry());
         let met = self.outlives.max(previous.unwrap_or_default());
@@ -439,6 +485,7 @@ impl<A: Address> Put<A> {
         precedence(&self.record, other).is_lt()
     }
 
+    /// Asks the driver to approve the record and, if it matters, whether the slot has a lease.
     fn check(&mut self) -> Step<Written<A>> {
         let purpose = if self.takes_lease() || self.replaces_lease() {
             Check::Lease
@@ -459,9 +506,10 @@ impl<A: Address> Put<A> {
                 return Err(PutErrorKind::Denied(reason));
             }
             StoreReply::Checked(Approval::Postponed) => return Err(QueryError::Undecided.into()),
-            // The store has failed. The safe assumption is a lease: a failed put then keeps it.
+            // The store has failed. Assume that a lease exists, so that a failed put won't end it.
             _ => true,
         };
+
         self.attempts += 1;
         Ok(self.send())
     }
@@ -474,6 +522,7 @@ impl<A: Address> Put<A> {
         } else {
             options.quorum.map_or(Wait::Quorum, Wait::Replicas)
         };
+
         let write = Write {
             record: self.record.clone(),
             expected: options.expected,
@@ -486,11 +535,14 @@ impl<A: Address> Put<A> {
         self.wait(State::Sending, Action::Send(write))
     }
 
+    /// Examines the verdicts of the holders, and retries, verifies or judges the write.
     fn on_sent(&mut self, mut stored: Stored<A>, cx: &mut Context<'_>) -> Next<A> {
         let limit = cx.config.replicas(self.options.replication_factor);
         stored.count = stored.count.limited_to(limit);
 
-        // Without the verdict of a peer, a blind write has skipped the local store too.
+        // A blind write only reaches the local store after a peer has answered, so without any
+        // answer nothing was stored. If the local replica alone is a quorum, retry as a normal
+        // write.
         let is_unanswered = stored.holders.is_empty()
             && stored.refused.is_empty()
             && !stored.local
@@ -504,7 +556,10 @@ impl<A: Address> Put<A> {
             return self.read_and_retry(cx);
         }
 
-        // If a majority may be a cluster, then its absent nodes would outlast a version that expires.
+        // Only a cluster accepts pairs that never expire. Fall back to an expiring version if at
+        // least half of the holders say that they are not a cluster. With fewer refusals the
+        // majority may be a cluster, whose absent nodes could bring back an older, permanent
+        // version after the new version has expired.
         let refusal = Verdict::Refused(RecordError::NotACluster);
         let refusals = stored
             .refusals()
@@ -522,7 +577,8 @@ impl<A: Address> Put<A> {
             return self.read_and_retry(cx);
         }
 
-        // A read has disproved the report of one subnet, which must not cause a further read.
+        // Decide whether the write needs a verifying read. Once a report of a newer version has
+        // proved false, a single subnet cannot trigger another read.
         let is_disproved =
             self.has_false_report && stored.count.subnets.is_some() && stored.count.newer == 1;
         let next = self.record.version().saturating_add(1);
@@ -531,18 +587,22 @@ impl<A: Address> Put<A> {
             _ if self.options.expected.is_some() => Read::All,
             Some(_) if is_disproved => return self.judge(stored, cx),
             Some(reported) => Read::AtLeast(reported.max(next)),
+            // Joining nodes may not have received the newest version yet, so their acknowledgements
+            // don't prove that the blind write is newer.
             None if self.is_blind && relies_on_joining_nodes(&stored, cx) => Read::AtLeast(next),
             None => return self.judge(stored, cx),
         };
         self.verify(self.get(read), Box::new(stored), Reply::Ready, cx)
     }
 
-    /// Continues with a version that is not blind, which holders take whatever its expiry.
+    /// Reads the current version and retries with a normal write. Unlike a blind write, a normal
+    /// write is accepted even if it expires before the version that it replaces.
     fn read_and_retry(&mut self, cx: &mut Context<'_>) -> Next<A> {
         self.is_blind = false;
         self.read(self.get(Read::Quorum), Reply::Ready, cx)
     }
 
+    /// Advances the read that follows a write, and handles any newer version that it finds.
     fn verify(
         &mut self,
         mut get: Get<A>,
@@ -556,25 +616,29 @@ impl<A: Address> Put<A> {
             Step::Done(Err(error)) if self.options.expected.is_some() => return Err(error.into()),
             Step::Done(Err(_)) => (None, false),
         };
+
         let Some(winner) = newest.filter(|newest| self.loses_to(newest)) else {
             return self.judge(*stored, cx);
         };
 
-        // The winner may have been acknowledged before this put began.
+        // A blind put has to outbid the winner, because the winner may have been acknowledged
+        // before this put began.
         self.outlives = self.outlives.max(winner.expiry());
         if self.is_blind {
             self.is_blind = !is_confirmed;
             return self.outbid(winner.version(), cx.now);
         }
 
-        // Only a write that began after this write has a greater version that is not ahead of the
-        // clock.
+        // The read before the write did not see the winner. It counts as a concurrent write, unless
+        // its version is ahead of both the local clock and this put's version.
         let clock = next_version_number(0, self.clock(cx.now));
         let is_concurrent = winner.version() <= clock.max(self.record.version());
         if !is_concurrent || !matches!(self.draft, Draft::Pair { .. }) {
             return self.outbid(winner.version(), cx.now);
         }
 
+        // The last write wins: this put succeeds as if it had been overwritten immediately, so the
+        // holders of the winner count towards its quorum.
         stored.count.add_newer_versions();
         self.check_quorum(&stored)?;
         Ok(Step::Done(Written {
@@ -583,9 +647,10 @@ impl<A: Address> Put<A> {
         }))
     }
 
-    /// Decides about a version that has not lost against a verified version. Objections matter only
-    /// if they leave the write without a quorum.
+    /// Decides whether a write succeeds, fails or is retried, given that no read has found a newer
+    /// version. Refusals by peers generally matter only if the write misses its quorum.
     fn judge(&mut self, stored: Stored<A>, cx: &mut Context<'_>) -> Next<A> {
+        // If the record is to be republished, the local store must have accepted the lease.
         match stored.leased {
             // The deadline has passed while the local store was still writing the lease.
             None if self.sets_pair() && self.takes_lease() => {
@@ -597,11 +662,13 @@ impl<A: Address> Put<A> {
             }
             Some(Verdict::Outlived { expiry }) => return self.outlive(expiry, cx.now),
             Some(Verdict::Full | Verdict::KeyFull) => {
-                // A pair is sent only after its lease is stored.
+                // A pair is only sent after its lease is stored, so nothing was sent and this
+                // attempt must not count towards `may_spread`.
                 self.attempts -= usize::from(self.sets_pair());
                 return Err(PutErrorKind::StoreFull);
             }
-            // The store has judged the expiry by the clock of a contact.
+            // The record is live by the local clock, but the store found it expired by the clock of
+            // a contact.
             Some(Verdict::Refused(RecordError::Expired)) if self.record.expiry() > cx.now.unix => {
                 return Err(QueryError::WrongClock.into());
             }
@@ -609,14 +676,16 @@ impl<A: Address> Put<A> {
             Some(_) => return Err(PutErrorKind::StoreFailed),
         }
 
-        // In a cluster, even one holder would keep its older version beyond this version.
+        // In a cluster, retry with a later expiry if even one holder has an older version that
+        // would outlive this version.
         if self.is_in_cluster
             && let Some(expiry) = stored.refusals().filter_map(later_expiry).max()
         {
             return self.outlive(expiry, cx.now);
         }
 
-        // A report has ended the wait for W acknowledgements, so the put has to wait for them now.
+        // The query returned early because a newer version was reported, but the read did not find
+        // that version. Send the record again, and wait for the write quorum this time.
         if stored.is_contested && !self.has_false_report && self.record.kind().has_one_version() {
             self.has_false_report = true;
             return Ok(self.send());
@@ -627,6 +696,8 @@ impl<A: Address> Put<A> {
             return Ok(Step::Done(self.written(stored, cx)));
         };
 
+        // The write has missed its quorum. The most frequent cause decides whether a retry can
+        // help.
         let has_versions = self.record.kind() != Kind::Immutable;
         let is_ahead = UnixTime::from_micros(self.record.version()) > cx.now.unix;
         let may_retry = matches!(self.draft, Draft::Pair { .. }) && self.attempts < MAX_ATTEMPTS;
@@ -637,8 +708,11 @@ impl<A: Address> Put<A> {
             (Some(Reason::NewerVersion), None) if let Some(expiry) = reported_expiry(&stored) => {
                 self.outlive(expiry, cx.now)
             }
+            // Outbidding has pushed the version ahead of the clock. Let the holders' clocks catch
+            // up.
             (Some(Reason::Clock), _) if may_retry && is_ahead => Ok(self.pause()),
-            // A short TTL has ended on the way, and the version still has to replace its predecessor.
+            // A record with a short TTL has expired in transit. It still has to replace its
+            // predecessor, so retry with a later expiry.
             (Some(Reason::Clock), _) if may_retry && self.record.expiry() < soon => {
                 self.outlive(soon, cx.now)
             }
@@ -660,16 +734,18 @@ impl<A: Address> Put<A> {
         self.wait(State::Pausing, Action::Sleep(RETRY_PAUSE))
     }
 
-    /// Sends a version that lasts as long as an earlier version.
+    /// Retries with a version that holders keep at least until `expiry`.
     fn outlive(&mut self, expiry: UnixTime, now: Now) -> Next<A> {
         self.outlives = self.outlives.max(expiry);
         self.outbid(self.record.version(), now)
     }
 
-    /// Sends a version after `current`, if the last write wins for this kind of record.
+    /// Retries with a version higher than `current`. Only pairs and provider records are
+    /// last-write-wins; other kinds fail with a conflict.
     fn outbid(&mut self, current: u64, now: Now) -> Next<A> {
         let may_outbid = matches!(self.draft, Draft::Pair { .. } | Draft::Provider { .. });
-        // A clock within the tolerance of the holders may have produced the version.
+        // A holder's clock can be `MAX_CLOCK_SKEW` ahead of the local clock, and the other writer's
+        // clock can be as far ahead of the holder's.
         let is_plausible = UnixTime::from_micros(current) <= now.unix + 2 * MAX_CLOCK_SKEW;
         if !is_plausible && matches!(self.draft, Draft::Pair { .. }) {
             return Err(QueryError::WrongClock.into());
@@ -721,20 +797,21 @@ impl<A: Address> Put<A> {
         self.republishes() && !self.record.is_tombstone()
     }
 
-    /// Whether a success ends the lease of an earlier version. If this node is not a holder, its
-    /// store would still republish that version.
+    /// Whether a successful put must end the lease on an earlier version. If this node is not a
+    /// holder, its store never sees the new version and would keep republishing the old version.
     fn replaces_lease(&self) -> bool {
         !self.republishes() && self.record.kind() == Kind::KeyValue
     }
 
+    /// Returns the result, after ending a lease that the put has replaced or has taken in vain.
     fn finish(
         &mut self,
         result: Result<Written<A>, PutErrorKind>,
     ) -> Step<Result<Written<A>, PutError>> {
         let ends_lease = match &result {
             Ok(_) => self.replaces_lease() && self.was_leased,
-            // A pair that spreads ends the lease of its predecessor on another node. Without a new
-            // lease, the key would lose both values.
+            // Keep the new lease, because the pair may spread despite the error and end the
+            // previous writer's lease. Without a lease on either version, the key would be lost.
             Err(error) if self.sets_pair() && !is_refused_for_good(error) => false,
             Err(_) => self.takes_lease() && self.attempts > 0 && !self.was_leased,
         };
@@ -774,8 +851,8 @@ fn is_refused_for_good(error: &PutErrorKind) -> bool {
     })
 }
 
-/// Whether a blind write lacks a read quorum of acknowledgements from nodes that would know a newer
-/// version.
+/// Whether a blind write falls short of a majority without the acknowledgements of joining nodes,
+/// which may not know about a newer version yet.
 fn relies_on_joining_nodes<A>(stored: &Stored<A>, cx: &Context<'_>) -> bool {
     let joining = stored.unchecked + usize::from(stored.local && cx.is_joining);
     let holders = stored.count.replication_factor;
@@ -802,7 +879,8 @@ const fn later_expiry(verdict: Verdict) -> Option<UnixTime> {
     }
 }
 
-/// The median of what the subnets report, which one subnet cannot raise.
+/// The lower median of the values reported in verdicts. Each subnet counts once, so a single subnet
+/// cannot inflate the result by running many nodes.
 fn median_report<A: Address, T: Copy + Ord>(
     stored: &Stored<A>,
     report: fn(Verdict) -> Option<T>,

@@ -1,7 +1,8 @@
-//! How long the network keeps a record, and which node sees to that.
+//! How long the network keeps a record, and which node is responsible for keeping it.
 //!
-//! A version of a key-value pair has two times. Readers get its value until its *end*. Holders
-//! remember it until its *expiry*, so that it hides its predecessors.
+//! Each version of a key-value pair has two deadlines. Readers see its value until its *end*.
+//! Holders keep the version until its *expiry*, which can be later, so that older versions cannot
+//! reappear.
 //!
 //! | pair | in a cluster | elsewhere |
 //! |---|---|---|
@@ -15,14 +16,14 @@ use crate::{Duration, Kind};
 /// What keeps a record in the network after a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retention {
-    /// The holders keep and repair the key-value pair or its tombstone for good, whatever becomes
-    /// of its writer. Only a [cluster](crate::NetworkKind::Cluster) does that.
+    /// The holders keep and repair the key-value pair or its tombstone indefinitely, even if the
+    /// writer goes away. Only a [cluster](crate::NetworkKind::Cluster) does this.
     Permanent,
     /// The writer republishes the record (Kademlia paper, section 2.5).
     Lease {
-        /// The least time for which the record stays after its writer has stopped or is cut off:
-        /// 2 days for a key-value pair with default settings, and at least 40 % of the TTL for the
-        /// other kinds.
+        /// The minimum time that the record survives after its writer stops or is disconnected: 2
+        /// days for a key-value pair with default settings, and at least 40 % of the TTL for other
+        /// kinds.
         outlasts_writer: Duration,
     },
     /// The holders keep the record until its TTL ends. The put has taken no lease.
@@ -32,14 +33,15 @@ pub enum Retention {
 impl Retention {
     /// A lease on a node that republishes its records at least once in each `interval`.
     pub(super) fn lease(kind: Kind, ttl: Duration, max_ttl: Duration, interval: Duration) -> Self {
-        // See `reissue` for the limit of a pair.
+        // `reissue` limits a republished pair to half of the maximum TTL.
         let ttl = match kind {
             Kind::KeyValue => ttl.min(max_ttl / 2),
             _ => ttl,
         };
         let left_when_due = ttl.saturating_sub(interval.min(ttl / 2));
 
-        // A fifth of that time is the margin for the republication itself.
+        // In the worst case, the writer stops just as the record is due. Deduct a fifth of the TTL
+        // that is left by then, because republishing itself takes time.
         Self::Lease {
             outlasts_writer: left_when_due * 4 / 5,
         }

@@ -1,21 +1,19 @@
-//! The newest versions of signed records and key-value pairs that this node has read or written, so
-//! that reads through it never go back to older ones.
+//! An LRU cache of the newest versions of signed records and key-value pairs that this node has
+//! read or written. It keeps reads through this node monotonic.
 //!
-//! Holders change, so a quorum may have an older version than the one before. The node therefore
-//! remembers the newest version until it expires. A writer lets no version expire before its
-//! predecessors.
+//! The holders of a key change over time, so a quorum can return an older version than an earlier
+//! quorum did. A version only needs to be cached until it expires, because writers make sure that
+//! it does not expire before its predecessors.
 
 use alloc::collections::BTreeMap;
 
 use crate::record::{Slot, precedence};
 use crate::{Duration, Instant, Record, UnixTime};
 
-/// Records of which a node remembers the newest version. The least recently used one is
-/// dropped first.
+/// The maximum number of cached records.
 const MAX_CACHED_VERSIONS: usize = 1024;
 
-/// Total size of these versions: 4 MiB are sixty of the largest. The least recently used one is
-/// dropped first.
+/// The maximum total size of the cached records, enough for about 60 records of the largest size.
 const MAX_CACHED_BYTES: usize = 4 << 20;
 
 /// Minimum interval between repairs of one record.
@@ -39,8 +37,8 @@ struct Entry {
 }
 
 impl VersionCache {
-    /// Remembers and returns the newer one of the version found and the one remembered. A live
-    /// version wins over an expired one.
+    /// Caches and returns the newer of `found` and the cached version. A cached version is
+    /// discarded if it has expired or is dated in the future.
     pub(crate) fn newest(
         &mut self,
         slot: Slot,
@@ -51,7 +49,8 @@ impl VersionCache {
             .remove(slot)
             .filter(|entry| entry.record.expiry() > now && !entry.record.is_postdated(now));
         let repaired = cached.as_ref().and_then(|entry| entry.repaired);
-        // Of two equal versions, `max_by` returns the last.
+
+        // On a tie, `max_by` returns the last element, so `found` wins.
         let versions = cached.map(|entry| entry.record).into_iter().chain(found);
         let newest = versions.max_by(|one, other| precedence(one.as_raw(), other.as_raw()))?;
         self.insert(slot, newest.clone(), repaired);
@@ -65,7 +64,8 @@ impl VersionCache {
         }
     }
 
-    /// Forgets the versions from the future, which a read would restore once their time has come.
+    /// Drops versions that are dated in the future. Otherwise a read would restore them once their
+    /// date arrives.
     pub(crate) fn forget_postdated(&mut self, now: UnixTime) {
         let postdated = self
             .records
@@ -75,12 +75,13 @@ impl VersionCache {
             .sum::<usize>();
     }
 
-    /// Whether the newest version may be stored again now. The limit matters if holders refuse it
-    /// at each read.
+    /// Returns whether the cached version may be sent to its holders again, and records the attempt
+    /// if so. Without this limit, every read would resend a version that the holders refuse.
     pub(crate) fn try_start_repair(&mut self, slot: Slot, now: Instant) -> bool {
         let Some(entry) = self.records.get_mut(&slot) else {
             return false;
         };
+
         let is_due = entry
             .repaired
             .is_none_or(|last| now >= last + MIN_REPAIR_INTERVAL);
@@ -99,6 +100,7 @@ impl VersionCache {
             repaired,
         };
         self.records.insert(slot, entry);
+
         while self.records.len() > MAX_CACHED_VERSIONS || self.bytes > MAX_CACHED_BYTES {
             let oldest = self.records.iter().min_by_key(|(_, entry)| entry.used);
             let Some(oldest) = oldest.map(|(&slot, _)| slot) else {

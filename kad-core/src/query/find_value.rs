@@ -367,13 +367,15 @@ impl<A: Address> FindValueTask<A> {
         }
     }
 
-    /// Takes the records of a holder; `None` is the local store.
+    /// Processes one page of records from a holder, and queues a request for the next page if there
+    /// is one. `from` is `None` for the local store.
     fn on_values(&mut self, from: Option<&Contact<A>>, found: Vec<Found>, next: Option<Subkey>) {
         let is_empty = found.is_empty();
         let last = found.last().and_then(|found| match found {
             Found::Record(record) => Some(record.subkey()),
             Found::Digest { .. } => None,
         });
+
         let mut bytes = 0;
         for found in found {
             let holder = self.add_holder(from, &found);
@@ -385,6 +387,8 @@ impl<A: Address> FindValueTask<A> {
                 self.versions.add_outdated(holder);
             }
         }
+
+        // Find the page request that this response answers. A holder's first page has no entry.
         let id = from.map(|from| from.id);
         let page = match id {
             Some(id) => {
@@ -394,12 +398,17 @@ impl<A: Address> FindValueTask<A> {
             None => self.local_page.take(),
         };
         self.unfinished.remove(&id);
-        // A page may be empty because all of its records have expired.
+
+        // Only kinds with subkeys are paged. An empty page is not necessarily the last, because all
+        // of its records may have expired.
         let has_records = self.request.kind.has_subkeys() && (is_empty || last.is_some());
         let Some(after) = next.filter(|next| has_records && self.has_next_page(page, last, *next))
         else {
             return;
         };
+
+        // Limit the number of pages, so that a holder cannot keep the query running forever. A
+        // holder that exceeds the limit stays marked as unfinished.
         self.unfinished.insert(id);
         let is_large = bytes >= LARGE_PAGE_BYTES;
         let page = Page {
@@ -534,6 +543,8 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         let Some(lookup) = lookup else {
             return QueryAction::Finish;
         };
+
+        // Read the local store before asking any peer.
         match self.local {
             LocalOp::NotStarted => {
                 self.local = LocalOp::Pending;
@@ -546,17 +557,21 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             LocalOp::Done => {}
         }
 
+        // Fetch records for which holders have only sent a digest so far.
         if let Some(holder) = self.digests.next_fetch(lookup) {
             return QueryAction::Ask(holder, Request::FindValue(self.request));
         }
+
         if self.has_enough_holders(lookup) {
-            // A holder may have claimed a newer version than the quorum has.
+            // Wait for outstanding digests to be resolved, because a holder may have announced a
+            // newer version than the quorum returned.
             return QueryAction::finish_if(self.digests.timely_claims().next().is_none());
         }
         if self.can_do_without_late_peers(lookup) {
             return QueryAction::Finish;
         }
 
+        // Request the remaining pages, skipping slow holders unless the result depends on them.
         if !self.relies_on_slow_holders(lookup) {
             self.pages.retain(|(holder, _)| !lookup.is_slow(holder));
         }
@@ -568,7 +583,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         }
 
         if self.seems_absent(lookup) {
-            // If the first k nodes have refused the record, the next nodes hold it.
+            // Look beyond the k closest nodes: if they refused the record, the next nodes hold it.
             lookup.ask_ahead(holders::reach(self.policy.k));
         } else {
             lookup.ask_ahead(0);
@@ -582,11 +597,12 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
                 QueryAction::find_node(contact, lookup)
             }
             Step::Ask(contact) => self.ask(contact, lookup),
-            // No other peer is left to ask, so that late answers are worth waiting for.
+            // There are no more peers to ask, so late answers are worth waiting for.
             Step::Done if self.is_response_overdue(lookup) && self.wants_late_answers(lookup) => {
                 QueryAction::Wait
             }
             Step::Done if self.defence.is_probing() => self.ask_part(lookup, idle),
+            // The closest nodes look like a Sybil cluster, so search the key space around them too.
             Step::Done
                 if idle
                     && !self.is_widened

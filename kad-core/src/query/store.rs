@@ -1,13 +1,16 @@
-//! Writing one record: find the nodes closest to its key, and store it at the first k in its order
-//! (`replication/holders.rs`) that accept it.
+//! The query that writes one record. It looks up the nodes closest to the key, and stores the
+//! record on the first k that accept it, in the order defined by `replication/holders.rs`.
 //!
-//! If these are a Sybil cluster, the other nodes within the result radius store the record as well
+//! If the closest nodes look like a Sybil cluster, the record is also stored on the other nodes
+//! within the *result radius*, the distance in which the k closest nodes are expected
 //! (`routing/density/sybil_defence.rs`).
 //!
-//! While the lookup makes progress it sends FIND_NODE. Near the key it sends STORE immediately: the
-//! response to a STORE names closer contacts too, so most holders cost one request and not two.
-//! If this node is likely a holder, it writes its replica at the same time, so that the write waits
-//! for all disks once.
+//! The lookup sends FIND_NODE while it approaches the key, and switches to STORE once it is near. A
+//! STORE response also lists closer contacts, so most holders cost one request instead of two. If
+//! this node is likely to be a holder, it writes its own replica concurrently.
+//!
+//! The application gets its result as soon as `is_decided` finds a quorum. The query then continues
+//! in the background, and `complete` sends the record to the remaining holders.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -30,12 +33,12 @@ use crate::{Address, Contact, Event, Key, NetworkKind, NodeId, StoreReply};
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
     record: Record,
-    /// Store only if no later version than this is held, 0 for none.
+    /// For a compare-and-swap, the highest version that a holder may have; 0 if it must have none.
     expected: Option<u64>,
     reason: StoreReason,
     /// The write of the local replica.
     local: LocalOp,
-    /// The write of the time at which a leased record is due next.
+    /// The write that stores when a leased record is next due for republishing.
     schedule: LocalOp,
     policy: PlacementPolicy,
     /// The number of replicas that the record should have.
@@ -51,7 +54,8 @@ pub(crate) struct StoreTask<A> {
     is_blind: bool,
     /// [`Write::verifies_conflicts`].
     verifies_conflicts: bool,
-    /// Whether reports of another version have decided the write.
+    /// Whether the write returned before reaching its quorum because holders reported a newer
+    /// version.
     is_contested: bool,
     voters: Voters,
     /// Whether the lookup has found the closest nodes.
@@ -171,12 +175,14 @@ impl<A: Address> StoreTask<A> {
         self.replicas.is_stored_locally()
     }
 
-    /// Whether enough of the k closest hold the record, or a newer version. If these are a Sybil
-    /// cluster, the application has to wait for the result radius.
+    /// Whether the result can be reported, because enough of the k closest nodes hold the record or
+    /// a newer version. While a Sybil cluster is suspected, the application has to wait until the
+    /// whole result radius is covered.
     pub(super) fn is_decided(&mut self, lookup: &Lookup<A>) -> bool {
         if self.wait == Wait::All {
             return false;
         }
+
         if !self.knows_closest {
             self.replicas.is_local_holder = self.is_likely_holder(lookup);
         }
@@ -186,8 +192,9 @@ impl<A: Address> StoreTask<A> {
             return false;
         }
 
-        // A peer that is late was sent the record and is likely dead. It counts as one of the k
-        // closest only for records of which a reader must find the newest version.
+        // A late peer was sent the record but is probably dead, so the next closest node can take
+        // its place. The exception is records for which readers must find the newest version:
+        // there, the late peer still counts as one of the k closest.
         let is_holder = |id| match self.record.kind() {
             Kind::Immutable | Kind::Provider => lookup.is_among_closest_in_time(id),
             Kind::Signed | Kind::KeyValue | Kind::Application(_) => lookup.is_among_closest(id),
@@ -199,6 +206,8 @@ impl<A: Address> StoreTask<A> {
             return true;
         }
 
+        // Also return early if reports of a newer version make up the rest of the quorum. Reports
+        // can be false, so a writer that does not verify them needs a majority of reports.
         let newer = tally.votes(Vote::No(Reason::NewerVersion));
         let is_conflict = if self.verifies_conflicts {
             newer > 0
@@ -214,7 +223,9 @@ impl<A: Address> StoreTask<A> {
         self.expected.is_some()
     }
 
-    /// Whether the write has a majority and its explicit quorum, once the local replica is written.
+    /// Whether the write has been acknowledged by a majority of the replication factor and, if the
+    /// caller set `quorum`, by at least that many nodes. Assumes that an outstanding local write
+    /// succeeds.
     pub(super) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
         let tally = self
             .replicas
@@ -230,9 +241,8 @@ impl<A: Address> StoreTask<A> {
             || lookup.may_hide_nodes() && self.defence.has_clustered_candidates(lookup)
     }
 
-    /// Whether a contact that has not answered yet gets the record immediately. Near a Sybil
-    /// cluster it gets a FIND_NODE first, because most contacts that the cluster names do not exist
-    /// or belong to it.
+    /// Whether to send the record to a contact without a FIND_NODE first. Near a Sybil cluster this
+    /// is never done, because most contacts that the cluster returns are fake or belong to it.
     fn may_store(&self, lookup: &Lookup<A>, id: NodeId) -> bool {
         (lookup.has_converged() || lookup.is_within_result_radius(id))
             && !self.suspects_cluster(lookup)
@@ -261,7 +271,8 @@ impl<A: Address> StoreTask<A> {
         }
     }
 
-    /// Whether the local replica has yet to be written, and may be.
+    /// Whether the local write can start. A blind write without a lease first waits for a peer's
+    /// verdict, so that a failed put on a disconnected node leaves nothing in the local store.
     fn may_write_locally(&self) -> bool {
         let waits_for_peer = self.is_blind && !self.takes_lease();
         self.local == LocalOp::NotStarted && (!waits_for_peer || self.replicas.has_reached_peer())
@@ -269,10 +280,11 @@ impl<A: Address> StoreTask<A> {
 
     /// Whether the local replica is written before the closest nodes have answered.
     fn writes_locally_now(&self, lookup: &Lookup<A>) -> bool {
-        // With `expected`, the closest nodes decide first.
+        // A compare-and-swap is written locally only after the closest nodes have answered.
         if !self.may_write_locally() || self.expected.is_some() {
             return false;
         }
+
         match self.reason {
             // The query may end early, and the lease must exist by then.
             StoreReason::Publish { republish: true } => true,
@@ -285,8 +297,8 @@ impl<A: Address> StoreTask<A> {
         }
     }
 
-    /// Whether this node is among the closest known nodes. A routing table is complete near its own
-    /// id, so the lookup rarely finds enough closer nodes to make the local replica a surplus.
+    /// Whether this node is among the closest nodes known so far. A routing table is complete near
+    /// its own id, so the lookup rarely finds enough closer nodes to change the answer.
     fn is_likely_holder(&self, lookup: &Lookup<A>) -> bool {
         self.policy.holder_id.is_some_and(|holder_id| {
             let key = lookup.target();
@@ -303,7 +315,7 @@ impl<A: Address> StoreTask<A> {
         })
     }
 
-    /// Whether this node is a holder beside the results of a finished lookup.
+    /// Whether this node is a holder when ranked among the results of a finished lookup.
     fn is_holder(&self, lookup: &Lookup<A>) -> bool {
         self.policy.holder_id.is_some_and(|id| {
             holders::local_rank(
@@ -316,7 +328,8 @@ impl<A: Address> StoreTask<A> {
         })
     }
 
-    /// The k closest are known: those that do not have the record get it, the local store included.
+    /// Returns the next action once the lookup has found the k closest nodes: sends the record to
+    /// any that lack it, writes the local replica, and schedules republishing.
     fn complete(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         if let Some(contact) = lookup
             .results()
@@ -327,33 +340,38 @@ impl<A: Address> StoreTask<A> {
         if let Some(action) = self.follow_up_offers(lookup, lookup.results()) {
             return action;
         }
+
         self.knows_closest = true;
         self.replicas.is_local_holder = self.is_holder(lookup);
-        // This node may still become a holder, if a peer that wants an offered value refuses its
-        // bytes.
+        // This is checked on every call, because this node can still become a holder if a peer asks
+        // for an offered value and then refuses it.
         let needs_replica = self.takes_lease()
             || self.replicas.is_local_holder && self.reason != StoreReason::Republish;
         if self.may_write_locally() && needs_replica {
             return self.put_locally();
         }
-        // The nodes that replaced a late one may have refused the record.
+
+        // Wait for a late peer if replicas or votes are missing, because the nodes that replaced it
+        // may have refused the record.
         let is_overdue = lookup.is_response_overdue() || self.replicas.is_response_overdue();
         let needs_late_peer = is_overdue
             && (self.replicas.holders().count() < self.wanted || !self.has_majority(lookup));
-        // The application does not wait for the next due time: without it, the record is merely
-        // republished early.
+        // Only a republish waits until the next due time is stored. The application doesn't need
+        // to, because losing that write merely causes an early republish.
         let awaits_schedule =
             self.schedule == LocalOp::Pending && self.reason == StoreReason::Republish;
         if !idle || needs_late_peer || self.local == LocalOp::Pending || awaits_schedule {
             return QueryAction::Wait;
         }
 
-        // Like the read that it replaces, a blind write tries all known nodes before it fails.
+        // A blind write stands in for a read, so like a read it tries all known nodes before
+        // failing.
         if self.is_blind && !self.has_all_seeds && self.lacks_answers(lookup) {
             self.has_all_seeds = true;
             return QueryAction::AddKnownNodes;
         }
 
+        // Now that the verdicts are known, schedule the next republish.
         let is_leased = self.reason == StoreReason::Republish
             && !self.replicas.is_refused_for_date()
             || self.takes_lease() && self.is_stored_locally();
@@ -365,6 +383,7 @@ impl<A: Address> StoreTask<A> {
                 is_first: false,
             };
         }
+
         if self.defence.has_clustered_results(lookup) {
             QueryAction::probe_next_part(&mut self.defence)
         } else {
@@ -380,7 +399,8 @@ impl<A: Address> StoreTask<A> {
         tally.replica_count().is_partitioned()
     }
 
-    /// A part of the result radius is known: the nodes in it store the record too.
+    /// Returns the next action once the Sybil defence has looked up one part of the result radius.
+    /// The nodes in that part get the record too.
     fn complete_part(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         let is_missing = |contact: &Contact<A>| {
             self.defence.is_extra_holder(contact.id) && !self.replicas.contains(contact.id)
@@ -403,12 +423,14 @@ impl<A: Address> StoreTask<A> {
         }
     }
 
-    /// Writes the local replica. A leased record is due again soon, until enough nodes have
-    /// accepted it.
+    /// Writes the local replica. A lease starts with the short retry interval, so that the record
+    /// is republished soon if too few nodes accept it.
     fn put_locally(&mut self) -> QueryAction<A> {
         self.local = LocalOp::Pending;
-        // If this node is no holder, its replica proves nothing about other versions.
+        // Skip the version check if this node is not a holder, because its replica says nothing
+        // about the current version.
         let entries = vec![self.entry(self.expected.filter(|_| self.replicas.is_local_holder))];
+
         let when = NextRepublish::Retry;
         if self.takes_lease() {
             QueryAction::PutLeased {
@@ -428,19 +450,24 @@ impl<A: Address> StoreTask<A> {
     fn add_replica(&mut self, contact: Contact<A>) -> QueryAction<A> {
         let id = contact.id;
         self.replicas.add(contact.clone());
+
         let next = match self.replicas.next_for(id) {
-            // Sybil nodes may claim to hold the value, so that other nodes could not fetch it
-            // there.
+            // Send the bytes instead of an offer, because Sybil nodes could claim to hold the value
+            // and then not serve it to the other holders.
             _ if self.defence.is_probing() => Next::Store,
-            // It is asked again when others have answered.
+            // No source is available yet. Offer the value without one; `follow_up_offers` comes
+            // back to this node later.
             Next::Wait => Next::Offer(Vec::new()),
             next => next,
         };
         self.request(contact, next)
     }
 
-    /// Sends a value to the first of these nodes that was offered it and wants it. Slow sources come
-    /// last. So does a subnet with several ids, or it would be the source of nearly each value.
+    /// Sends the next request to one of `nodes` that was offered the value and wants it.
+    ///
+    /// A node that gets the bytes becomes a source for other holders, so slow sources are chosen
+    /// last. So are nodes that share a subnet, or a subnet with many ids would be the source of
+    /// nearly every value.
     fn follow_up_offers(
         &mut self,
         lookup: &Lookup<A>,
@@ -463,6 +490,7 @@ impl<A: Address> StoreTask<A> {
 
     fn request(&mut self, contact: Contact<A>, next: Next) -> QueryAction<A> {
         self.replicas.on_sent(contact.id, &next);
+
         let request = match next {
             Next::Offer(holders) => Request::Offer {
                 entries: vec![Payload::Record(self.record.clone()).offer(holders)],
@@ -484,9 +512,12 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         let Some(lookup) = lookup else {
             return QueryAction::finish_if(idle);
         };
+
         if self.writes_locally_now(lookup) {
             return self.put_locally();
         }
+        // A leased pair is sent only after the local store has accepted it. If the store refuses,
+        // the query ends without sending anything.
         if self.leases_first() && !self.is_stored_locally() {
             return QueryAction::finish_if(self.local == LocalOp::Done);
         }
@@ -509,6 +540,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
             Response::Stored { verdicts, closer } => {
                 let verdict = *verdicts.first().ok_or(InvalidResponse)?;
                 self.replicas.set_verified(from);
+
                 let is_final = self.replicas.on_verdict(from.id, verdict)
                     || self.replicas.decline_resend(from, self.quorum);
                 let is_excluded = is_final && verdict.needs_other_holder();
@@ -550,7 +582,8 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         lookup.is_none_or(|lookup| lookup.can_replace(peer, self.wanted))
     }
 
-    /// A few responses do not show whether the others are late.
+    /// Whether at least half of the recipients have answered, or there are only a few recipients. A
+    /// small share of responses does not show that the remaining peers are late.
     fn is_mostly_answered(&self) -> bool {
         self.replicas.len() < MIN_LATE_PEERS || 2 * self.replicas.answered() >= self.replicas.len()
     }

@@ -1,4 +1,5 @@
-//! The measurements of one upload in an open network (`kademlia/slow_holders.rs`).
+//! Timing measurements for one upload (a large or bulk write) in an open network.
+//! `kademlia/slow_holders.rs` uses them to detect subnets that stall the upload.
 
 use alloc::collections::BTreeMap;
 
@@ -8,9 +9,10 @@ use crate::{Address, Contact, Duration, Instant};
 pub(crate) struct Upload {
     /// The longest time that the uplink has taken to send a value.
     pub(crate) send_time: Duration,
-    /// The straggler that gets no further requests.
+    /// The subnet that was dropped as a straggler and gets no more requests.
     pub(crate) dropped: Option<u64>,
-    /// For how long the upload has waited for each subnet alone; at most one entry for each holder.
+    /// How long each subnet has been the only one that the upload was waiting for. There is at most
+    /// one entry per holder.
     waits: BTreeMap<u64, Duration>,
     counted_until: Instant,
 }
@@ -25,8 +27,8 @@ impl Upload {
         }
     }
 
-    /// Adds the time since the previous call to the wait for a straggler, and returns that wait.
-    /// Time beyond `interval` is a pause of this node.
+    /// Charges the time since the previous call to `straggler`, and returns that subnet's total. At
+    /// most `interval` is charged, because a longer gap means that this node itself was paused.
     pub(crate) fn count_wait(
         &mut self,
         straggler: Option<u64>,

@@ -14,11 +14,11 @@ pub enum Reason {
     RateLimited,
     /// The store, or the writer's quota in it, is full.
     Full,
-    /// The key has as many subkeys as the node holds.
+    /// The node has reached its limit of subkeys for this key.
     KeyFull,
     /// The TTL exceeds the limit of the node, or of its version of the record type.
     TtlTooLong,
-    /// By the clock of the node that receives it, the record has expired or is from the future.
+    /// According to the receiver's clock, the record has expired or is dated in the future.
     Clock,
     /// The node is not part of a cluster, and so refuses a permanent pair.
     NotACluster,
@@ -32,7 +32,7 @@ pub enum Reason {
     Undecided,
     /// The node is overloaded, its store fails, or its response is invalid.
     Failing,
-    /// The node does not admit this node.
+    /// The peer refuses to admit the local node.
     NotAdmitted,
     /// The node does not answer in time.
     Unreachable,
@@ -40,7 +40,7 @@ pub enum Reason {
     UnknownKind,
     /// The node is too far from the key.
     NotNear,
-    /// The node stores nothing for others, or has said that it stops.
+    /// The node stores nothing for other nodes, or has announced its shutdown.
     StoresNothing,
     /// This node knows no storing peer, and has not reached a bootstrap node.
     NotJoined,
@@ -73,8 +73,9 @@ impl Reason {
     }
 }
 
-/// The most frequent reason for missing votes. In an open network, each subnet counts once for that
-/// frequency.
+/// The most frequent reason for missing votes. Where subnets vote, each subnet counts once when the
+/// reasons are ranked. Nodes that store nothing or do not support the kind of record rank last if
+/// they were left out of the replication factor.
 ///
 /// It displays as a clause, such as `30 validators have postponed it`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -4,7 +4,7 @@ use core::fmt;
 
 use super::{Cause, Reason, majority};
 
-/// The replicas that a write has made of one record, and why others are missing.
+/// How many replicas of a record a write has stored, and why any are missing.
 ///
 /// It displays as `2 of 3 replicas (1 node is full)`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct ReplicaCount {
     pub replicas: usize,
     /// The subnets that have acknowledged the record, if [subnets vote](super#one-subnet-one-vote).
     pub subnets: Option<usize>,
-    /// The replicas that the record has in a large network.
+    /// The number of replicas that the record would have in a large network.
     pub configured: usize,
     /// N: `configured`, or the number of storing nodes if that is smaller. Full and unreachable
     /// nodes count too. If subnets vote, this is a number of subnets.
@@ -26,14 +26,14 @@ pub struct ReplicaCount {
     pub pending: u16,
     /// Nodes that have no space for the record.
     pub full: u16,
-    /// Nodes that have as many subkeys of the key as they hold.
+    /// Nodes that have reached their limit of subkeys for this key.
     pub key_full: u16,
     /// Nodes whose disk fails, that are overloaded, that cannot validate the record yet, or that
     /// could not fetch it from another holder.
     pub failing: u16,
     /// Nodes that have refused the record for another reason, such as their deny list.
     pub refusing: u16,
-    /// Further nodes that should have a replica, and do not answer.
+    /// Nodes that should have a replica but do not answer.
     pub unreachable: u16,
     /// The most frequent reason for which nodes have no replica.
     pub cause: Option<Cause>,
@@ -60,7 +60,8 @@ impl ReplicaCount {
     #[must_use]
     pub fn is_degraded(&self) -> bool {
         let pending = usize::from(self.pending);
-        // Refusals without a cause are from subnets whose vote is still pending.
+        // If there are refusals but no cause, the refusing nodes are in subnets whose vote is still
+        // pending, so they don't count yet.
         let has_refusals = self.full + self.key_full + self.failing + self.refusing > 0
             && (pending == 0 || self.cause.is_some());
         self.counted() + pending < self.replication_factor
@@ -76,8 +77,11 @@ impl ReplicaCount {
         self.check_against(quorum, majority(self.replication_factor))
     }
 
-    /// Checks for `quorum` nodes, or else for `default` votes. The ids of one subnet cannot meet an
-    /// explicit quorum either: it needs as many votes as nodes, up to `default`.
+    /// Checks that `quorum` nodes have acknowledged or, without an explicit quorum, that there are
+    /// `default` votes.
+    ///
+    /// An explicit quorum also needs `min(quorum, default)` votes, so that a single subnet cannot
+    /// meet it by running many nodes.
     pub(super) fn check_against(
         &self,
         quorum: Option<usize>,
@@ -112,18 +116,20 @@ impl ReplicaCount {
         self
     }
 
-    /// Counts the holders of a newer version as replicas of the version that it has replaced.
+    /// Counts reports of a newer version as acknowledgements, for a write that a concurrent write
+    /// has superseded.
     pub(crate) fn add_newer_versions(&mut self) {
         let newer = core::mem::take(&mut self.newer);
         self.replicas += usize::from(newer);
         self.subnets = self.subnets.map(|subnets| subnets + usize::from(newer));
         self.refusing -= newer;
+
         self.is_majority_only &= self.counted() < super::write_quorum(self.replication_factor);
         self.cause
             .take_if(|cause| cause.reason == super::Reason::NewerVersion);
     }
 
-    /// Whether a write has missed its majority while nodes did not answer.
+    /// Whether the write has missed its majority and some nodes were unreachable.
     pub(crate) fn is_partitioned(&self) -> bool {
         self.unreachable > 0 && self.check(None).is_err()
     }
@@ -168,8 +174,9 @@ pub struct Shortfall {
     pub needed: usize,
     /// Whether several nodes of one subnet have counted as one.
     pub counts_subnets: bool,
-    /// Whether the quorum is that of a read. A deletion and the write of a signed record begin with
-    /// a read, and so does the put of a key-value pair on a node that has lost most of its peers.
+    /// Whether a read quorum was missed. This can happen in a put too: writing a signed record or
+    /// deleting a key-value pair begins with a read, and so does writing a pair on a node that has
+    /// lost most of its peers.
     pub is_read: bool,
     /// The most frequent cause; `None` if no node has failed or refused, as when the caller asks
     /// for more replicas than the network has.

@@ -1,5 +1,8 @@
-//! Distinguishes a node that is alone from a node that is cut off. Both have no storing contact,
-//! but only the first may take its own store for the whole network.
+//! Distinguishes a node that is alone in its network from a node that is cut off from it.
+//!
+//! Neither node has a contact that stores records, but only a node that is alone may treat its own
+//! store as a quorum. The difference lies in how its peers went away. A *released* peer is known to
+//! be gone or to store nothing, whereas a *vanished* peer may be behind a partition.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -7,13 +10,14 @@ use alloc::collections::VecDeque;
 use super::Reason;
 use crate::{Duration, Instant, NodeId};
 
-/// A peer that has vanished silently may be on the other side of a partition for this time.
+/// How long a peer that vanished without notice is assumed to be behind a partition.
 pub(crate) const VANISHED_FOR: Duration = Duration::from_secs(3600);
 
-/// The most released peers, which covers the voters of a query. The oldest is dropped first.
+/// The maximum number of released peers to remember, enough for the voters of a query. The oldest
+/// entry is dropped first.
 const MAX_RELEASED: usize = 64;
 
-/// The most vanished peers that are remembered by their ids.
+/// The maximum number of vanished peers to remember by id.
 const MAX_VANISHED: usize = 16;
 
 /// What a node knows about peers that cannot vote.
@@ -21,16 +25,17 @@ const MAX_VANISHED: usize = 16;
 pub(crate) struct Membership {
     /// The bootstrap nodes, without this node; `None` for a node whose id is not known yet.
     pub(crate) bootstrap_nodes: Box<[Option<NodeId>]>,
-    /// Peers that store nothing, have said that they stop, or are forgotten.
+    /// Peers that store nothing, have announced their shutdown, or were forgotten.
     released: VecDeque<NodeId>,
-    /// Peers that have left the routing table without a notice, and the times.
+    /// Peers that dropped out of the routing table without notice, and when they did.
     vanished: VecDeque<(NodeId, Instant)>,
-    /// The time of the latest entry that `vanished` had no space for.
+    /// The timestamp of the entry most recently evicted from `vanished`.
     last_dropped: Option<Instant>,
 }
 
 impl Membership {
-    /// Whether the absence of this peer matters.
+    /// Whether the peer is a bootstrap node or has vanished, so that its absence suggests a
+    /// partition.
     pub(crate) fn expects(&self, id: NodeId) -> bool {
         self.bootstrap_nodes.contains(&Some(id))
             || self.vanished.iter().any(|&(peer, _)| peer == id)
@@ -49,12 +54,12 @@ impl Membership {
         self.released.contains(&id)
     }
 
-    /// A peer stores nothing, has said that it stops, or is forgotten.
+    /// Records that a peer stores nothing, has announced its shutdown, or was forgotten.
     pub(crate) fn release(&mut self, id: NodeId) {
         self.on_present(id);
         self.released.push_back(id);
 
-        // The entry of a bootstrap node matters for good.
+        // Never evict a bootstrap node, because `absence` would report it as missing again.
         let is_ordinary = |id: &NodeId| !self.bootstrap_nodes.contains(&Some(*id));
         if self.released.len() > MAX_RELEASED + self.bootstrap_nodes.len()
             && let Some(oldest) = self.released.iter().position(is_ordinary)
@@ -74,13 +79,14 @@ impl Membership {
         if self.is_released(id) {
             return;
         }
+
         if self.vanished.len() == MAX_VANISHED {
             self.last_dropped = self.vanished.pop_front().map(|(_, time)| time);
         }
         self.vanished.push_back((id, now));
     }
 
-    /// Why storing nodes may exist beyond the contacts of the routing table.
+    /// The reason to believe that there are storing nodes outside the routing table, if any.
     pub(crate) fn absence(
         &self,
         is_contact: impl Fn(NodeId) -> bool,

@@ -1,5 +1,8 @@
-//! Counts the votes on one read or write. This is the only place that derives N, W and R, and that
-//! reduces the ids of a subnet to one vote.
+//! Counts the votes on one read or write.
+//!
+//! A query tracks the nodes that count for its quorum in [`Voters`]. To check its progress, it
+//! opens a [`Poll`], casts the votes received so far, and turns the poll into a [`Tally`]. This is
+//! the only place that derives N, W and R, and that reduces the nodes of a subnet to one vote.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -9,8 +12,8 @@ use crate::limits::source::Source;
 use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
 use crate::{Address, Contact, Distance, Key, Kind, NetworkKind, NodeId, Verdict};
 
-/// The most peers that a query remembers, well above the candidates of its lookup. A further peer
-/// counts only while it is a candidate.
+/// The maximum number of peers that a query remembers, well above the number of lookup candidates.
+/// Any additional peer counts only while it is a candidate.
 const MAX_PEERS: usize = 512;
 
 /// What one node contributes to a quorum.
@@ -28,14 +31,15 @@ impl Vote {
         matches!(self, Self::No(Reason::StoresNothing | Reason::UnknownKind))
     }
 
-    /// Whether the node may have stopped. A stopping process answers that it is busy.
+    /// Whether the node may have shut down. This includes `Failing`, because a node that is
+    /// shutting down answers that it is busy.
     const fn is_failure(self) -> bool {
         matches!(self, Self::No(Reason::Unreachable | Reason::Failing))
     }
 
-    /// The node with the lowest rank votes for its subnet; the closest node among equals. So a
-    /// writer and a reader hear the same node of each subnet, unless that node is absent or
-    /// refuses.
+    /// The priority of this vote within its subnet. The lowest rank wins, and ties go to the node
+    /// closest to the key. Writers and readers therefore rely on the same node in each subnet,
+    /// unless that node is absent or refuses.
     const fn rank(self, has_ended: bool) -> u8 {
         match self {
             Self::Yes | Self::No(Reason::NewerVersion | Reason::RateLimited) => 0,
@@ -60,13 +64,14 @@ pub(crate) struct Voters {
     network: NetworkKind,
     k: usize,
     peers: BTreeMap<NodeId, (Source, Vote)>,
-    /// The subnets of silent peers that may not exist, at most [`MIN_VOTING_SUBNETS`]. They have no
-    /// votes, but the network may be large enough for votes by subnet.
+    /// Up to [`MIN_VOTING_SUBNETS`] subnets of peers that did not answer. These peers may not
+    /// exist, so they don't vote, but their subnets count when deciding whether to vote by subnet.
     silent_subnets: BTreeSet<Source>,
     /// The number of storing nodes of a cluster, including this node and absent nodes. A client of
     /// a private network has this number from its peers.
     pub(crate) cluster_size: usize,
-    /// Why this node would not be alone, even if none of `peers` stored anything.
+    /// The reason to believe that other storing nodes exist, even if none of `peers` stores
+    /// records.
     pub(crate) absence: Option<Reason>,
     /// Whether the peers were asked for `cluster_size` again, after half of the nodes had failed.
     pub(crate) is_recounted: bool,
@@ -92,8 +97,7 @@ impl Voters {
         }
     }
 
-    /// A request to a peer has failed. If only other peers have named it, it may not exist, and
-    /// does not count.
+    /// Records a failed request. A peer known only from referrals may not exist, so it is ignored.
     pub(crate) fn on_failure(&mut self, id: NodeId, reason: Reason) {
         if let Some((_, vote)) = self.peers.get_mut(&id) {
             *vote = Vote::No(reason);
@@ -132,8 +136,8 @@ impl Voters {
         missing > 0 && 2 * missing >= self.cluster_size
     }
 
-    /// Begins the count for a key. The candidates of the lookup are pending until they fail, so
-    /// that a node with few contacts does not take its network for small.
+    /// Opens a poll for a key. Lookup candidates count as pending voters until they fail, so that a
+    /// node with few contacts does not underestimate the size of the network.
     pub(crate) fn poll<A: Address>(
         &self,
         key: Key,
@@ -175,6 +179,8 @@ impl Poll<'_> {
     pub(crate) fn tally(mut self, kind: Kind, configured: usize, has_ended: bool) -> Tally {
         self.remove_former_machines();
 
+        // `nodes` has one entry per node and is used for reporting. `votes`, which decides the
+        // quorum, has one entry per subnet if there are enough subnets.
         let voters = self.voters;
         let is_open = voters.network == NetworkKind::Open;
         let mut nodes: Vec<Vote> = self.peers.values().map(|&(_, vote)| vote).collect();
@@ -185,7 +191,8 @@ impl Poll<'_> {
         };
         let has_shared_subnets = subnets.len() < nodes.len();
 
-        // The ids of one subnet must not get a vote each by being faster than the other subnets.
+        // Silent subnets count towards the threshold for voting by subnet. Otherwise a subnet could
+        // get one vote per node just by answering faster than the other subnets.
         let silent = if has_shared_subnets {
             self.further_silent_subnets()
         } else {
@@ -199,9 +206,12 @@ impl Poll<'_> {
             nodes.clone()
         };
 
-        // A lookup asks at most 2 k storing nodes. If more are known, any of them may hold the record.
+        // A lookup asks at most 2 k storing nodes. Once that many are known, the record may be on
+        // nodes that the lookup does not reach, so the network counts as large.
         let non_storing = count(&votes, Vote::No(Reason::StoresNothing));
         let is_exhaustive = votes.len() - non_storing < holders::reach(voters.k);
+
+        // These properties describe the peers only, so compute them before adding the local vote.
         let mut answers = nodes.iter().filter(|&&vote| vote != Vote::Pending);
         let first_answer = answers.next();
         let are_peers_unanimous = answers.all(|vote| Some(vote) == first_answer);
@@ -211,8 +221,9 @@ impl Poll<'_> {
         nodes.extend(self.local);
         votes.extend(self.local);
 
-        // The absent machines of a cluster count, and so does a network from which this node is
-        // cut off.
+        // Add negative votes for nodes that the query has not seen, so that a partition does not
+        // lower N: one for each absent cluster member, or one for the rest of the network if this
+        // node is cut off.
         let present = nodes.len() - count(&nodes, Vote::No(Reason::StoresNothing));
         let mut absent = alloc::vec![
             Vote::No(Reason::Unreachable);
@@ -221,16 +232,19 @@ impl Poll<'_> {
         if !has_storing_peer && absent.is_empty() {
             absent.extend(voters.absence.map(Vote::No));
         }
-        // The only subnet that answers is not a quorum.
+
+        // If only one subnet is present while others are silent, it must not be a quorum by itself.
         let present_votes = votes.iter().filter(|vote| !vote.abstains()).count();
         if counts_subnets && silent > 0 && has_storing_peer && present_votes == 1 {
             absent.push(Vote::No(Reason::Unreachable));
         }
+
         if is_exhaustive {
             nodes.extend(&absent);
             votes.extend(&absent);
         }
 
+        // Count the storing voters, from which N is derived.
         let mut storing = votes.iter().filter(|vote| !vote.abstains()).count();
         if !is_exhaustive {
             storing = usize::MAX;
@@ -252,8 +266,8 @@ impl Poll<'_> {
         }
     }
 
-    /// A small cluster knows its size. Silent contacts beyond that size were replaced or store
-    /// nothing, and have yet to leave the routing table.
+    /// Removes unreachable contacts in excess of the known size of a small cluster. They were
+    /// replaced or store nothing, but have not dropped out of the routing table yet.
     fn remove_former_machines(&mut self) {
         let size = self.voters.cluster_size;
         if self.voters.network != NetworkKind::Cluster || !(2..=self.voters.k).contains(&size) {
@@ -263,6 +277,7 @@ impl Poll<'_> {
         let votes = self.peers.values().map(|&(_, vote)| vote).chain(self.local);
         let storing = votes.filter(|&vote| vote != Vote::No(Reason::StoresNothing));
         let surplus = storing.count().saturating_sub(size);
+
         let silent = self.peers.extract_if(.., |_, (_, vote)| {
             *vote == Vote::No(Reason::Unreachable) || self.voters.is_recounted && vote.is_failure()
         });
@@ -279,6 +294,8 @@ impl Poll<'_> {
             .count()
     }
 
+    /// Picks the vote of each subnet by [`Vote::rank`]. `peers` is ordered by distance, so the
+    /// closest node wins a tie.
     fn one_for_each_subnet(&self, has_ended: bool) -> Vec<Vote> {
         let mut subnets = BTreeMap::new();
         for &(subnet, vote) in self.peers.values() {
@@ -323,12 +340,12 @@ impl Tally {
         self.has_shared_subnets && !self.counts_subnets
     }
 
-    /// N.
+    /// The replication factor, N.
     pub(crate) fn replication_factor(&self) -> usize {
         self.storing.min(self.configured).max(1)
     }
 
-    /// R.
+    /// The read quorum, R.
     fn read_quorum(&self) -> usize {
         if self.storing > self.configured {
             read_quorum(self.replication_factor())
@@ -337,7 +354,7 @@ impl Tally {
         }
     }
 
-    /// W.
+    /// The write quorum, W.
     fn write_quorum(&self) -> usize {
         let holders = self.replication_factor();
         let quorum = if self.storing > self.configured {
@@ -346,7 +363,8 @@ impl Tally {
             majority(holders)
         };
 
-        // A hostile subnet may acknowledge a version, and then serve its predecessor.
+        // A hostile subnet may acknowledge a version and then serve its predecessor. Require R + W
+        // >= N + 2, so that reads and writes overlap in a second subnet.
         if self.counts_subnets && self.kind != Kind::Immutable {
             (holders + 2 - self.read_quorum()).clamp(quorum, holders)
         } else {
@@ -356,7 +374,8 @@ impl Tally {
 
     /// Whether a write can return: it has `quorum` replicas, or by default W votes.
     pub(crate) fn has_write_quorum(&self, quorum: Option<usize>) -> bool {
-        // Routing tables take few contacts of one subnet, so its nodes may be more than they seem.
+        // Routing tables admit few contacts per subnet, so a shared subnet may have more nodes than
+        // this node knows. Use the write quorum of a large network, capped at N.
         let default = if self.may_be_dominated() {
             write_quorum(self.configured).min(self.replication_factor())
         } else {
@@ -365,7 +384,8 @@ impl Tally {
         self.replica_count().check_against(quorum, default).is_ok()
     }
 
-    /// Whether a write has a majority and its explicit quorum, with `further` acknowledgements.
+    /// Whether a write would have a majority of N, and at least `quorum` replicas if that is set,
+    /// after `further` more acknowledgements.
     pub(crate) fn has_majority(&self, quorum: Option<usize>, further: usize) -> bool {
         self.votes(Vote::Yes) + further >= majority(self.replication_factor())
             && count(&self.nodes, Vote::Yes) + further >= quorum.unwrap_or(0)
@@ -388,6 +408,7 @@ impl Tally {
         })
     }
 
+    /// Summarizes the votes for the application.
     pub(crate) fn replica_count(&self) -> ReplicaCount {
         let nodes = |reasons: &[Reason]| -> usize {
             let counts = reasons
@@ -410,6 +431,8 @@ impl Tally {
         ]);
         let silent = nodes(&[Reason::Unreachable, Reason::NotJoined, Reason::PeersLost]);
 
+        // There can be more voters than replicas, so report pending and unreachable nodes only up
+        // to the number of missing replicas.
         let counted = self.votes(Vote::Yes);
         let missing = self.replication_factor().saturating_sub(counted);
         let pending = if self.has_ended {
@@ -443,8 +466,9 @@ impl Tally {
             }
         }
 
-        // Abstentions that have lowered N are the cause only if no other node has a reason. Of
-        // equally frequent reasons, the first is the most specific.
+        // Abstentions that have lowered N are reported only if there is no other reason. Ties go to
+        // the reason declared first, which is the most specific; `rev` is needed because
+        // `max_by_key` returns the last maximum.
         let weight = |&(reason, frequency): &(Reason, usize)| {
             let has_lowered = Vote::No(reason).abstains() && self.storing != usize::MAX;
             (!has_lowered, frequency)

@@ -1,5 +1,9 @@
-//! Anti-entropy: compares the records of this node with those of peers, part by part, and fetches
-//! the missing ones.
+//! Anti-entropy: compares this node's records with its peers' records, and fetches what is missing
+//! locally. This is the first phase of a repair.
+//!
+//! `repair.rs` chooses the peers and groups them into rounds. The comparison with one peer is a
+//! *session*. A session sends fingerprints of local segments (`summary.rs`), and descends into the
+//! parts that differ until the peer lists the hashes, or *marks*, of individual records:
 //!
 //! ```text
 //!   own store ─ fingerprints ─► COMPARE ─► same: done
@@ -8,10 +12,13 @@
 //!       └── records ◄── FETCH ◄── missing here ◄┘
 //! ```
 //!
-//! A few peers are compared at a time, each with one request in flight, because a peer may have to
-//! answer thousands of others. Comparisons with peers that hold the same records share the work. A
-//! peer is dropped if it fails or sends invalid responses, and in an open network also if it
-//! transfers no record for a while. Nothing limits a peer that keeps sending records.
+//! A few sessions run concurrently. Each has only one request in flight, because its peer may be
+//! serving thousands of other nodes. Sessions never ask for the same record at the same time, so
+//! peers that hold the same records share the load.
+//!
+//! A session ends early if its peer fails or sends an invalid response. In an open network it also
+//! ends if the peer delivers no record for a while. This module sets no limit on a peer that keeps
+//! sending records.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
@@ -32,37 +39,38 @@ use crate::{
     Verdict,
 };
 
-/// Parts that wait to be compared: the 1,024 of one response for each of the 16 lengths of a
-/// prefix. Parts are compared depth first, so no store needs more.
+/// Limit on the parts queued for comparison in a session. One response adds up to 1,024 parts, and
+/// prefixes nest 16 levels deep. The traversal is depth-first, so no store needs a longer queue.
 const MAX_UNCOMPARED: usize = 16 * MAX_COMPARED * PARTS;
 
-/// Requests in a row to a stranger that bring no record. A peer may claim that all parts differ.
+/// Limit on consecutive requests that yield no record, in an open network. Without it, a peer could
+/// prolong its session by claiming that all parts differ.
 const MAX_IDLE_REQUESTS: usize = 4096;
 
-/// Peers that are compared concurrently. Their responses of up to 256 KiB make 120 Mbit/s with
-/// round trips of 50 ms.
+/// The number of peers compared concurrently. With responses of up to 256 KiB and a round-trip time
+/// of 50 ms, three sessions reach 120 Mbit/s.
 const MAX_SESSIONS: usize = 3;
 
-/// A stranger that transfers no record for this time is dropped: three times the timeout of an
-/// unresponsive peer.
+/// How long a session in an open network may go without delivering a record. This is three times
+/// the timeout for an unresponsive peer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// A peer, and the parts of which it should have the same records.
+/// A peer and the segments to compare with it.
 pub(crate) type Assignment<A> = (Contact<A>, Vec<Segment>);
 
 #[derive(Debug)]
 pub(crate) struct AntiEntropy<A> {
     kind: NetworkKind,
-    /// Remaining rounds of sessions. Each round compares all parts; after one without differences,
-    /// no further one is needed.
+    /// The remaining rounds. Each round covers all segments, so a round that finds nothing to fetch
+    /// makes the later rounds unnecessary.
     rounds: VecDeque<VecDeque<Assignment<A>>>,
-    /// Whether all rounds are needed in any case.
+    /// Whether to run all of `rounds`, even after a round that finds nothing to fetch.
     is_thorough: bool,
-    /// Further rounds, until a record was transferred.
+    /// Fallback rounds, which run only as long as no record has been transferred.
     spare: VecDeque<VecDeque<Assignment<A>>>,
-    /// The peers that replace a peer which does not know the kind of a segment, by its prefix.
+    /// For each prefix, the peers to fall back on if a peer does not support a segment's kind.
     substitutes: BTreeMap<Prefix, Vec<Contact<A>>>,
-    /// Sessions with such peers, which come before those of the next round.
+    /// Pending assignments to `substitutes`. They start before any assignment in `rounds`.
     substitutions: VecDeque<Assignment<A>>,
     /// The segments of optional kinds that were assigned to each peer.
     assigned: BTreeSet<(NodeId, Segment)>,
@@ -72,17 +80,19 @@ pub(crate) struct AntiEntropy<A> {
     confirmed: bool,
     /// Sessions under way, at most [`MAX_SESSIONS`].
     sessions: Vec<Session<A>>,
-    /// The session that the local store is working for.
+    /// The peer whose session has a store operation in progress. Store replies do not identify a
+    /// session, so only one session uses the store at a time.
     storing: Option<NodeId>,
     /// Records that were transferred.
     transferred: u64,
-    /// For each segment of this node, the most records that a peer had beyond those of this node.
+    /// For each segment, the largest amount by which a peer's record count exceeded the local
+    /// count.
     surplus: BTreeMap<Segment, u32>,
     /// Whether a session has compared all of its parts.
     has_completed: bool,
     /// Whether a session has ended early because its peer or the local store failed.
     has_failed: bool,
-    /// Whether such a session had brought records, so that its peer likely has more.
+    /// Whether a session failed after delivering records, in which case its peer probably has more.
     was_interrupted: bool,
     /// Whether the local store refuses further records.
     is_full: bool,
@@ -103,7 +113,7 @@ struct Session<A> {
     fetch_size: usize,
     /// The time since which no record was transferred; `None` until the first check.
     idle_since: Option<Instant>,
-    /// Whether that is longer than [`IDLE_TIMEOUT`].
+    /// Whether [`IDLE_TIMEOUT`] has passed since `idle_since`.
     is_idle: bool,
     state: State,
 }
@@ -120,18 +130,20 @@ enum State {
     Comparing(Vec<(Segment, Fingerprint)>),
     /// The local store looks for records that are missing in this part.
     Searching(Segment),
-    /// The response had none of the records. The local store checks them again, as the driver may
-    /// have removed records that it does not accept, and then no longer reports them as missing.
+    /// The response contained none of the requested records, so the local store is asked again
+    /// which are missing. The driver may have filtered out records that it does not accept, and it
+    /// then stops reporting them as missing.
     Unanswered(Segment, Vec<u128>),
-    /// The local store looks for records that are missing, among this number of unanswered records.
+    /// The local store is checking the unanswered records again. The fetch continues only if fewer
+    /// than this number are still missing, which guarantees progress.
     SearchingAgain(Segment, usize),
     /// These records are fetched next.
     ReadyToFetch(Segment, Vec<u128>),
-    /// The peer was asked for the first of these records.
+    /// A FETCH is in flight.
     Fetching(Fetching),
     /// The peer has sent these records.
     Fetched(Fetching, Vec<Record>),
-    /// The local store writes them.
+    /// The local store is writing the fetched records.
     Writing(Fetching),
     Done,
     /// The session has ended early.
@@ -150,8 +162,8 @@ struct Fetching {
 }
 
 impl<A: Address> AntiEntropy<A> {
-    /// Compares with these peers, round after round while records are transferred; all rounds if it
-    /// is `thorough`.
+    /// Creates a task that works through `rounds` for as long as they transfer records. If
+    /// `thorough` is set, all rounds run regardless.
     pub(crate) fn new(kind: NetworkKind, rounds: Vec<Vec<Assignment<A>>>, thorough: bool) -> Self {
         let segments = rounds.iter().flatten().flat_map(|(_, segments)| segments);
         Self {
@@ -196,13 +208,15 @@ impl<A: Address> AntiEntropy<A> {
         }
     }
 
-    /// Assigns a segment to the next peer, as a peer does not know its kind.
+    /// Reassigns a segment to the next substitute, after a peer has reported that it does not
+    /// support the segment's kind.
     fn substitute(&mut self, segment: Segment) {
         let mut candidates = self.substitutes.get(&segment.prefix).into_iter().flatten();
         let Some(peer) = candidates.find(|peer| !self.assigned.contains(&(peer.id, segment)))
         else {
             return;
         };
+
         self.assigned.insert((peer.id, segment));
         match self
             .substitutions
@@ -214,7 +228,7 @@ impl<A: Address> AntiEntropy<A> {
         }
     }
 
-    /// Starts a session. A peer has one session at a time, which takes further segments.
+    /// Starts a session with a peer, or adds the segments to the peer's running session.
     fn start_session(&mut self, (peer, segments): Assignment<A>) {
         match self
             .sessions
@@ -229,12 +243,13 @@ impl<A: Address> AntiEntropy<A> {
         }
     }
 
-    /// Drops the strangers that have transferred no record for [`IDLE_TIMEOUT`]. Call this every
-    /// second.
+    /// In an open network, ends the sessions that have delivered no record for [`IDLE_TIMEOUT`].
+    /// Call this every second.
     pub(crate) fn drop_idle(&mut self, now: Instant) {
         if self.kind.is_trusted() {
             return;
         }
+
         for session in &mut self.sessions {
             let idle_since = *session.idle_since.get_or_insert(now);
             session.is_idle = idle_since + IDLE_TIMEOUT <= now;
@@ -244,13 +259,14 @@ impl<A: Address> AntiEntropy<A> {
         }
     }
 
-    /// An estimate of the records that are left to fetch, from the numbers of records that peers
-    /// have. It includes those that the local store refuses, because it is full or a peer has
-    /// reached its quota.
+    /// Estimates how many records are left to fetch, based on the peers' record counts. The
+    /// estimate includes records that the local store refuses because it is full or a quota is
+    /// exhausted.
     pub(crate) fn left_to_fetch(&self) -> u64 {
         if self.is_complete() && !self.is_full {
             return 0;
         }
+
         let surplus: u64 = self.surplus.values().copied().map(u64::from).sum();
         let is_fetching = self
             .sessions
@@ -261,8 +277,8 @@ impl<A: Address> AntiEntropy<A> {
             .max((is_fetching || self.is_full).into())
     }
 
-    /// Whether it has ended, and has fetched all that it could. In an open network other peers
-    /// replace those that fail.
+    /// Whether the task has ended and fetched everything it could. In an open network, one
+    /// completed session makes up for failed sessions, unless they had been delivering records.
     pub(crate) fn is_complete(&self) -> bool {
         let is_covered =
             self.kind == NetworkKind::Open && self.has_completed && !self.was_interrupted;
@@ -274,17 +290,18 @@ impl<A: Address> AntiEntropy<A> {
         self.transferred
     }
 
-    /// Whether a peer has sent records, or has the same ones.
+    /// Whether any peer delivered records or confirmed that a segment is identical.
     pub(crate) const fn is_useful(&self) -> bool {
         self.transferred > 0 || self.confirmed
     }
 
-    /// The next peer. A round begins if the one before has transferred records, or if none of its
-    /// peers was of use.
+    /// Returns the next peer to compare with and its segments, or `None` if no session should start
+    /// now.
     fn next_assignment(&mut self) -> Option<Assignment<A>> {
         if let Some(assignment) = self.substitutions.pop_front() {
             return Some(assignment);
         }
+
         loop {
             if self.rounds.is_empty() && self.transferred == 0 {
                 self.rounds.extend(self.spare.pop_front());
@@ -297,6 +314,10 @@ impl<A: Address> AntiEntropy<A> {
                 });
                 return Some((peer, segments));
             }
+
+            // Every session of this round has been started. If the round has transferred nothing,
+            // the next round is needed only once all sessions have ended without confirming a
+            // segment.
             let is_settled = self.confirmed || !self.sessions.is_empty();
             if !self.is_thorough && self.transferred == self.transferred_before && is_settled {
                 return None;
@@ -306,10 +327,11 @@ impl<A: Address> AntiEntropy<A> {
         }
     }
 
-    /// The next action of a session; `None` if it waits or has ended.
+    /// Advances a session and returns its next action, or `None` if it is waiting or has ended.
     fn advance(&mut self, index: usize) -> Option<QueryAction<A>> {
         let is_stranger = self.kind == NetworkKind::Open;
         let is_free = self.storing.is_none();
+
         loop {
             let session = &mut self.sessions[index];
             match mem::replace(&mut session.state, State::Idle) {
@@ -334,7 +356,7 @@ impl<A: Address> AntiEntropy<A> {
                 }
                 State::ReadyToFetch(segment, marks) => {
                     let (asked, rest) = self.choose(index, marks);
-                    // Other peers may be sending all of them.
+                    // `asked` is empty if other sessions are already fetching all of these records.
                     if !asked.is_empty() {
                         let marks = asked.clone();
                         let state = State::Fetching(Fetching {
@@ -367,15 +389,17 @@ impl<A: Address> AntiEntropy<A> {
         }
     }
 
-    /// Splits the records that this node lacks into those to ask a peer for now, and the rest.
+    /// Splits the marks of missing records into a batch to request now and the remainder. Records
+    /// that another session is fetching go into the remainder.
     fn choose(&self, index: usize, marks: Vec<u128>) -> (Vec<u128>, Vec<u128>) {
-        // The session itself has no request in flight.
+        // This session has no request in flight, so all incoming records belong to other sessions.
         let incoming: Vec<&[u128]> = self.sessions.iter().filter_map(Session::incoming).collect();
         let is_incoming = |mark: &u128| {
             incoming
                 .iter()
                 .any(|marks| find_record(marks, *mark).is_some())
         };
+
         let mut capacity = self.sessions[index].fetch_size;
         marks.into_iter().partition(|mark| {
             let is_asked = capacity > 0 && !is_incoming(mark);
@@ -393,6 +417,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                     return action;
                 }
             }
+
             let has_ended =
                 |session: &mut Session<A>| matches!(session.state, State::Done | State::Failed);
             for session in self.sessions.extract_if(.., has_ended) {
@@ -401,6 +426,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 self.has_failed |= has_failed;
                 self.was_interrupted |= has_failed && session.has_transferred;
             }
+
             let may_start = self.sessions.len() < MAX_SESSIONS;
             match may_start.then(|| self.next_assignment()).flatten() {
                 Some(assignment) => self.start_session(assignment),
@@ -429,6 +455,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                             }
                         }
                     }
+
                     self.confirmed |= differences.contains(&Difference::Same);
                     session.on_compared(parts, differences);
                 }
@@ -439,13 +466,15 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 _ => session.state = State::Failed,
             }
         }
+
         for segment in unknown {
             self.substitute(segment);
         }
         Ok(Vec::new().into())
     }
 
-    /// The session ends. The request may be from one that has ended before.
+    /// Ends the session that is waiting for this peer. There may be no such session, because a
+    /// request can outlive the session that sent it.
     fn on_failure(&mut self, id: NodeId) -> bool {
         if let Some(session) = Session::awaiting(&mut self.sessions, id) {
             session.state = State::Failed;
@@ -453,7 +482,8 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         false
     }
 
-    /// In a cluster, each peer may be the only holder of a record.
+    /// Peers are replaceable only in an open network. In a trusted network, any peer may be the
+    /// only holder of a record.
     fn can_replace_peer(&self, _: NodeId, _: Option<&Lookup<A>>) -> bool {
         self.kind == NetworkKind::Open
     }
@@ -471,6 +501,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         let Some(session) = sessions.find(|session| Some(session.peer.id) == id) else {
             return;
         };
+
         session.state = match (mem::replace(&mut session.state, State::Idle), reply) {
             (State::Summarizing(parts), StoreReply::Summaries(own)) => {
                 // A part is compared unless it is known to be the same, or empty at the peer.
@@ -483,6 +514,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                     })
                     .collect();
                 parts.sort_unstable_by_key(|&(segment, _)| segment);
+
                 if parts.is_empty() {
                     State::Idle
                 } else {
@@ -504,12 +536,15 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 let stored = count(&verdicts, Verdict::Stored);
                 self.transferred += stored as u64;
                 session.count_transferred(stored);
+
                 if !fetching.rest.is_empty() {
-                    // Other peers may have sent some of them, so the local store checks again.
+                    // Other sessions may have fetched some of the remaining records by now, so
+                    // check them against the local store again.
                     session.listed.push((fetching.segment, fetching.rest));
                 }
-                // A store that refuses most of these records would refuse most others of this peer
-                // as well.
+
+                // If the store refused more records for lack of space than it stored, it would
+                // likely refuse most of the peer's other records too, so the session ends.
                 self.is_full = count(&verdicts, Verdict::Full) > stored;
                 match count(&verdicts, Verdict::Failed) {
                     0 if self.is_full => State::Done,
@@ -562,8 +597,8 @@ impl<A: Clone> Session<A> {
         }
     }
 
-    /// Only records that the peer was asked for count. Missing records are requested again, for as
-    /// long as their number falls.
+    /// Handles the response to a FETCH. Records that were not requested are discarded. Records that
+    /// the response left out are requested again, as long as each attempt makes progress.
     fn on_fetched(&mut self, mut fetching: Fetching, mut records: Vec<Record>) {
         let mut missing = fetching.asked.clone();
         records.retain(
@@ -575,18 +610,22 @@ impl<A: Clone> Session<A> {
                 _ => false,
             },
         );
+
         if records.is_empty() {
             missing.extend(fetching.rest);
             missing.sort_unstable();
             self.state = State::Unanswered(fetching.segment, missing);
             return;
         }
+
+        // Adapt the size of the next request to the number of records that fit into a response.
         let fitted = if missing.is_empty() {
             self.fetch_size
         } else {
             records.len()
         };
         self.fetch_size = (2 * fitted).min(MAX_RECORDS);
+
         fetching
             .asked
             .retain(|mark| missing.binary_search(mark).is_err());
@@ -601,11 +640,14 @@ impl<A: Clone> Session<A> {
             self.state = State::Searching(segment);
             return Some(StoreOp::Missing { segment, marks });
         }
+
+        // Taking the most recently added parts makes the traversal depth-first.
         let from = self.uncompared.len().saturating_sub(MAX_COMPARED);
         let some = self.uncompared.split_off(from);
         if some.is_empty() {
             return None;
         }
+
         let segments = some.iter().map(|&(segment, _)| segment).collect();
         self.state = State::Summarizing(some);
         Some(StoreOp::Summarize { segments })
@@ -627,7 +669,7 @@ impl<A: Clone> Session<A> {
         }
     }
 
-    /// The records that come from the peer, until they are stored.
+    /// The marks of the records that this session has requested and not yet stored.
     fn incoming(&self) -> Option<&[u128]> {
         match &self.state {
             State::Fetching(fetching) | State::Fetched(fetching, _) | State::Writing(fetching) => {

@@ -1,5 +1,10 @@
-//! The census: finds out which other nodes hold the records of this node, and sends missing
-//! replicas.
+//! The census: finds out which peers hold this node's records, and sends the replicas that are
+//! missing. It is the second phase of a repair, but can also run just to count replicas.
+//!
+//! The census visits each region in which this node has records. It looks up the region's nodes,
+//! asks them how much space they have, and compares fingerprints (`summary.rs`) with all of them. A
+//! segment on which the holders agree is counted as a whole. Any other segment is split until it is
+//! small enough to check record by record (`census/part.rs`).
 //!
 //! ```text
 //!   a region with records ─► look up its nodes ─► SPACE to each ─► COMPARE with each ─► the holders agree: done
@@ -7,14 +12,14 @@
 //!        └── next region                                              └─────┴─► few: count each, STORE what is missing
 //! ```
 //!
-//! A record should be at the first nodes of its order (`holders.rs`) that hold it or would accept
-//! it, as after a put. So the census finds what no node fetches by itself: the replica that a full
-//! node cannot take, the records of a node that leaves, and a last replica at a node that is not
-//! responsible for it.
+//! As with a put, a record belongs on the first nodes in holder order (`holders.rs`) that hold it
+//! or would accept it. The census therefore covers the cases in which no node would fetch the
+//! record itself: a holder is full and the next node has to step in, this node is leaving, or the
+//! last replica is on a node that is not responsible for it.
 //!
-//! If nothing is missing, it costs three requests for each node of a region, whatever the number of
-//! records. It descends only where this node has records, so peers cannot prolong it by claiming to
-//! have more.
+//! If nothing is missing, a census costs three requests per node of a region, regardless of the
+//! number of records. It descends only into segments with local records, so peers cannot prolong it
+//! by claiming to have more.
 
 mod part;
 
@@ -33,20 +38,23 @@ use crate::replication::summary::{Difference, Fingerprint, LISTED, Prefix, Segme
 use crate::rng::Rng;
 use crate::{Address, Contact, Event, NetworkKind, NodeId, QueryError, StoreOp, StoreReply};
 
-/// Segments in one COMPARE: the lists of 32 fit into its response.
+/// The maximum number of segments in one COMPARE. The response has space to list the marks of 32
+/// segments.
 const MAX_BATCH: usize = crate::replication::summary::MAX_MARKS / LISTED;
 
-/// Regions that a count of leases examines. Leases lie anywhere in the key space, and a region
-/// costs about 120 requests.
+/// The number of regions sampled when counting the replicas of leased records. Leases are spread
+/// over the whole key space, and each region costs about 120 requests.
 const MAX_SAMPLED_REGIONS: usize = 16;
 
 /// A region with more nodes than its lookup finds is halved, up to this number of times.
 const MAX_EXTRA_BITS: u8 = 4;
 
-/// Outdated pairs that one census reports, 1 MiB. The next census finds the rest.
+/// Limit on the outdated key-value pairs that one census reports (1 MiB of memory). The next census
+/// finds the rest.
 const MAX_OUTDATED: usize = 16_384;
 
-/// Postdated records that one census reports. They are read together: at most 32 MiB.
+/// Limit on the records dated in the future that one census reports. They are all read together,
+/// which can take up to 32 MiB.
 const MAX_POSTDATED: usize = 512;
 
 /// What a census is for.
@@ -60,7 +68,7 @@ pub(crate) enum CensusGoal {
     Restore,
 }
 
-/// The node that takes a census.
+/// The goal of a census, and the state of the local node when the census started.
 #[derive(Debug)]
 pub(crate) struct CensusPolicy {
     pub(crate) goal: CensusGoal,
@@ -73,7 +81,8 @@ pub(crate) struct CensusPolicy {
     pub(crate) optional_classes: Vec<ReplicaClass>,
     /// Whether the replicas of this node are about to be lost.
     pub(crate) is_leaving: bool,
-    /// Whether it leaves as a client, as a process does that has only seconds left.
+    /// Whether this node is leaving in client mode, as it does when the process has only seconds
+    /// left.
     pub(crate) is_stopping: bool,
     /// The length of the prefix of a region.
     pub(crate) region_bits: u8,
@@ -92,11 +101,12 @@ pub(crate) struct Census<A> {
     regions: usize,
     /// The storing nodes of the current region that have answered every request.
     peers: Vec<Peer<A>>,
-    /// Parts of the current region that wait to be compared, at most 16 times [`MAX_BATCH`] of each
-    /// length.
+    /// The segments of the current region that have yet to be compared. There can be up to 16 times
+    /// [`MAX_BATCH`] for each prefix length.
     segments: Vec<Segment>,
-    /// Segments to compare concurrently: one after records were sent, because that takes long
-    /// enough for others to change.
+    /// The number of segments in the next COMPARE. It drops to 1 after records were sent, because
+    /// sending takes long enough for the results of other segments to go stale. It then doubles
+    /// with each batch.
     batch: usize,
     /// Compared segments whose records are counted one by one, at most [`MAX_BATCH`].
     listings: Vec<Listing>,
@@ -104,7 +114,8 @@ pub(crate) struct Census<A> {
     census: ReplicaCensus,
     /// Local pairs of which the holders have a newer version.
     pub(crate) outdated: Vec<Slot>,
-    /// Records of this node that no peer holds, and that a peer has refused as from the future.
+    /// Records signed by this node that no peer holds, and that a peer has refused because they are
+    /// dated in the future.
     pub(crate) postdated: Vec<Slot>,
 }
 
@@ -163,7 +174,8 @@ impl<A: Address> Census<A> {
         matches!(self.state, State::Done)
     }
 
-    /// Starts the next piece of work, the smallest first.
+    /// Starts the next piece of work: a listing, else a batch of segments, else a new prefix. This
+    /// order finishes a region before the next lookup replaces `peers`.
     fn begin(&mut self) -> QueryAction<A> {
         let leased_only = self.policy.goal == CensusGoal::CountLeases;
         let (state, op) = if let Some(listing) = self.listings.pop() {
@@ -193,6 +205,7 @@ impl<A: Address> Census<A> {
             self.state = State::Done;
             return QueryAction::Finish;
         };
+
         self.state = state;
         QueryAction::Store(op)
     }
@@ -216,7 +229,8 @@ impl<A: Address> Census<A> {
         true
     }
 
-    /// The lookup of a region is done.
+    /// Handles the finished lookup of a region. If the lookup may not have found all holders, the
+    /// region is split and each half is visited separately.
     fn on_region(&mut self, region: Prefix, lookup: &Lookup<A>) -> State {
         let is_too_large = lookup.known_part(region, holders::reach(self.policy.k)) != region;
         if (is_too_large || self.may_miss_holders(region, lookup))
@@ -227,23 +241,26 @@ impl<A: Address> Census<A> {
         {
             return State::Idle;
         }
+
         self.regions += 1;
         self.peers = lookup.results().map(Peer::new).collect();
         self.segments = self.segments_of(region);
         State::Surveying
     }
 
-    /// Whether a leaving node needs smaller regions, because other keys of this region may have
-    /// holders that the lookup has not found. Other nodes leave that to the next repair, which
-    /// looks up other keys.
+    /// Whether a node that is leaving a trusted network has to split this region, because some of
+    /// its keys may have holders that the lookup did not find. A node that stays can leave those
+    /// holders to its next repair, which looks up different keys.
     ///
-    /// A response lists k + k/4 contacts, so a lookup reliably finds only these and their sender.
-    /// The first k results precede all further nodes for each key of the region, if the k-th result
-    /// and the last reliable result differ within the bits of the region.
+    /// A response lists k + k/4 contacts, so a lookup reliably finds only that many nodes plus the
+    /// responder. If the ids of the k-th result and the last reliable result differ within the
+    /// length of the region's prefix, the first k results are closer to every key of the region
+    /// than any node that the lookup missed.
     fn may_miss_holders(&self, region: Prefix, lookup: &Lookup<A>) -> bool {
         if !self.policy.is_leaving || !self.policy.kind.is_trusted() {
             return false;
         }
+
         let k = self.policy.k;
         let last_holder = lookup.results().nth(k.saturating_sub(1));
         let last_reliable = lookup.results().nth(k + k / 4);
@@ -255,7 +272,8 @@ impl<A: Address> Census<A> {
             })
     }
 
-    /// Sends a request to each peer. `None` once all have answered or failed.
+    /// Returns the next action needed to send `request` to every peer. Once all peers have answered
+    /// or failed, removes the failed peers and returns `None`.
     fn ask_all(
         peers: &mut Vec<Peer<A>>,
         request: impl FnOnce() -> Request,
@@ -268,16 +286,20 @@ impl<A: Address> Census<A> {
             peer.is_awaited = true;
             return Some(QueryAction::Ask(peer.contact.clone(), request()));
         }
+
         if peers.iter().any(|peer| peer.is_awaited) {
             return Some(QueryAction::Wait);
         }
+
         peers.retain(|peer| !peer.has_failed);
         peers.iter_mut().for_each(|peer| peer.was_asked = false);
         None
     }
 
-    /// All peers have compared these segments: each one is counted as a whole, split, or listed.
+    /// Handles the peers' responses to a COMPARE. Each segment is counted as a whole, split into
+    /// parts, or queued to be checked record by record.
     fn on_compared(&mut self, parts: Vec<(Segment, Fingerprint)>) {
+        // Iterate in reverse, because each peer's differences are popped from the back.
         for (segment, own) in parts.into_iter().rev() {
             let differences: Vec<_> = self
                 .peers
@@ -288,6 +310,7 @@ impl<A: Address> Census<A> {
                 tally.add_to(&mut self.census, own.count.into());
                 continue;
             }
+
             let has_many = own.count as usize > LISTED
                 || differences
                     .iter()
@@ -300,18 +323,20 @@ impl<A: Address> Census<A> {
                 None => self.listings.push(Listing::new(segment, differences)),
             }
         }
+
         self.rng.shuffle(&mut self.listings);
     }
 
-    /// The tally that holds for each record of a segment, if there is one and no record has to be
-    /// sent.
+    /// Returns a tally that applies to every record of the segment. Returns `None` if the records
+    /// need a closer look, because their tallies may differ or replicas have to be sent.
     fn tally_of_all(&self, segment: Segment, differences: &[Difference]) -> Option<Tally> {
-        // If one node comes before another at both ends of a prefix, it does so for all keys in
-        // between.
+        // It is enough to check the first and the last key. If one node ranks ahead of another at
+        // both ends of a prefix, it does so for all keys in between.
         let [first, last] = [segment.prefix.first(), segment.prefix.last()].map(|key| {
             let order = part::order(&self.peers, differences, key, &self.policy);
             let holds = |peer: usize| differences[peer] == Difference::Same;
-            // A full peer with other records may hold older versions, which only a list shows.
+            // A full peer can still accept updates. If it has any records here, some may be older
+            // versions, which only a listing can reveal.
             let accepts = |peer: usize| self.peers[peer].has_space || !is_empty(&differences[peer]);
             Tally::new(
                 &self.peers,
@@ -322,6 +347,9 @@ impl<A: Address> Census<A> {
                 accepts,
             )
         });
+
+        // Missing replicas can be counted in bulk only if each peer holds either exactly this
+        // node's records or none.
         let is_exact = differences
             .iter()
             .all(|difference| *difference == Difference::Same || is_empty(difference));
@@ -338,12 +366,14 @@ impl<A: Address> Census<A> {
         for tally in listing.tallies(&self.peers, &self.policy) {
             tally.add_to(&mut self.census, 1);
         }
+
         let capacity = MAX_OUTDATED - self.outdated.len();
         self.outdated.extend(listing.outdated.iter().take(capacity));
         let capacity = MAX_POSTDATED - self.postdated.len();
         self.postdated
             .extend(listing.postdated(&self.policy).take(capacity));
 
+        // Sending takes time, so the remaining listings may be stale. Compare their segments again.
         if listing.has_sent() {
             self.batch = 1;
             let outdated = self.listings.drain(..).map(|listing| listing.segment);
@@ -351,7 +381,7 @@ impl<A: Address> Census<A> {
         }
     }
 
-    /// The peer whose response is awaited, with its index.
+    /// Marks an awaited peer as no longer awaited, and returns it with its index.
     fn take_awaited(&mut self, id: NodeId) -> Option<(usize, &mut Peer<A>)> {
         let mut peers = self.peers.iter_mut().enumerate();
         let (index, peer) = peers.find(|(_, peer)| peer.contact.id == id && peer.is_awaited)?;
@@ -390,6 +420,7 @@ impl<A: Address> QueryTask<A> for Census<A> {
                     if let Some(action) = Self::ask_all(&mut self.peers, request) {
                         return action;
                     }
+
                     let parts = mem::take(parts);
                     self.state = State::Idle;
                     self.on_compared(parts);
@@ -418,6 +449,7 @@ impl<A: Address> QueryTask<A> for Census<A> {
         if matches!(response, Response::Nodes { .. }) {
             return LookupUpdate::from_nodes(response);
         }
+
         match (self.take_awaited(from.id), response) {
             (Some((_, peer)), Response::Space(space)) => {
                 peer.has_space = space.free >= MAX_RECORD as u64;
@@ -434,7 +466,8 @@ impl<A: Address> QueryTask<A> for Census<A> {
         Ok(Vec::new().into())
     }
 
-    /// The peer neither counts as a holder nor gets records. The next nodes replace it.
+    /// Marks the peer as failed. It no longer counts as a holder or receives records, and the next
+    /// node in holder order takes its place.
     fn on_failure(&mut self, id: NodeId) -> bool {
         if let Some((_, peer)) = self.take_awaited(id) {
             peer.has_failed = true;
@@ -442,8 +475,9 @@ impl<A: Address> QueryTask<A> for Census<A> {
         false
     }
 
-    /// Only the lookup of a large region can do without a peer. A stopping node cannot wait for the
-    /// peers that have stopped before it, and continues once any node has answered.
+    /// A peer can be skipped only during a lookup that has enough other nodes. A node that is
+    /// stopping has no time to wait for peers that stopped before it, so one answer is enough
+    /// there.
     fn can_replace_peer(&self, peer: NodeId, lookup: Option<&Lookup<A>>) -> bool {
         let has_enough = |lookup: &Lookup<A>| {
             lookup.can_replace(peer, holders::reach(self.policy.k))

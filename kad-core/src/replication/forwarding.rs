@@ -1,12 +1,14 @@
-//! Limits the values that a holder sends because of OFFERs to other nodes.
+//! Limits how often a holder forwards a value, so that OFFERs cannot be used for traffic
+//! amplification.
 //!
-//! An OFFER of 70 bytes makes its recipient fetch up to 256 KiB from the holder that it names. So a
-//! holder passes on only values that it was sent in a STORE, and each of them once for each
-//! replica. The bytes that a publisher causes are then at most k times the bytes that it has sent,
-//! whatever the number of its ids and addresses.
+//! A 70-byte OFFER makes its recipient fetch up to 256 KiB from the holder that it names. A holder
+//! therefore forwards only values that it received in a STORE, and each value only once per
+//! replica. A publisher can then cause at most k times the traffic that it sent itself, no matter
+//! how many ids and addresses it has.
 //!
-//! In an open network, one subnet must not use up the credit of the other subnets. The fetches of the
-//! most active other subnet therefore count once, and the bound is 2 k.
+//! In an open network, one subnet must not be able to use up a value's credit. When a peer asks for
+//! the value, all fetches by the most active subnet other than its own count as a single fetch.
+//! This raises the bound to 2k.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -14,8 +16,9 @@ use alloc::vec::Vec;
 use crate::Key;
 use crate::limits::source::Source;
 
-/// Values that can be passed on: 1 GiB of chunks, in 1 MB of memory. Full: the oldest value is no
-/// longer passed on, and its publisher sends it to the next node itself.
+/// The maximum number of values with credit: enough for 1 GiB of chunks, in 1 MB of memory. At the
+/// limit the oldest value loses its credit, and its publisher has to send it to the next node
+/// itself.
 const MAX_VALUES: usize = 4096;
 
 /// How often each value that was sent to this node may still be passed on.
@@ -34,8 +37,8 @@ struct Credit {
 }
 
 impl ForwardingCredit {
-    /// A peer has sent a value with this number of replicas. That covers the other holders, and one
-    /// replacement.
+    /// Allows a value that arrived in a STORE to be forwarded `replicas` times. That is enough for
+    /// each of the other holders and one replacement.
     pub(crate) fn grant(&mut self, key: Key, replicas: usize) {
         let credit = Credit {
             replicas,
@@ -44,6 +47,7 @@ impl ForwardingCredit {
         if self.values.insert(key, credit).is_none() {
             self.order.push_back(key);
         }
+
         if self.order.len() > MAX_VALUES
             && let Some(oldest) = self.order.pop_front()
         {
@@ -51,7 +55,7 @@ impl ForwardingCredit {
         }
     }
 
-    /// Whether the value may be passed on once more to this subnet, which uses up that credit.
+    /// Uses one credit to forward the value to `subnet`. Returns false if no credit is left.
     pub(crate) fn take(&mut self, key: Key, subnet: Source) -> bool {
         let Some(Credit { replicas, fetches }) = self.values.get_mut(&key) else {
             return false;

@@ -1,10 +1,11 @@
-//! The order of holders: where a record belongs. Writes, reads, repair and the count of replicas
-//! all use it.
+//! Defines the replica set of a key by ranking nodes in *holder order*. Writes, reads, repairs and
+//! replica counts all use this order.
 //!
-//! A record belongs at the first nodes of its order that accept it. In a cluster these
-//! are the nodes closest to its key. In an open network ids cost nothing, so replicas are spread
-//! across subnets: first comes the closest node of each subnet, then the second closest of each
-//! subnet, and so on.
+//! A record belongs on the first nodes in holder order that accept it. In a trusted network, nodes
+//! are simply ranked by their distance to the key. In an open network an attacker can create any
+//! number of ids close to a key, so replicas are spread across subnets, round-robin. The first
+//! round, or *turn*, has the closest node of each subnet, the second turn has the second closest,
+//! and so on. With subnets a, b and c:
 //!
 //! ```text
 //!   by distance   a1 a2 a3 b1 a4 c1 b2
@@ -14,9 +15,9 @@
 //! So one subnet gets a second replica only when every other subnet has one, and a network in a
 //! single subnet still uses all of its nodes. The order does not depend on the number of replicas.
 //!
-//! Within each of these turns, the *wide* subnets (IPv4 /16, IPv6 /32) take turns in the same way.
-//! So an operator with 256 subnets in one /16 gets one replica while there are enough other
-//! operators.
+//! Within each turn, nodes are spread across *wide* subnets (IPv4 /16, IPv6 /32) in the same way.
+//! An operator with 256 subnets in one /16 therefore gets only one replica, as long as there are
+//! enough other operators.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -24,11 +25,12 @@ use alloc::vec::Vec;
 use crate::routing::contact::{NARROW, WIDE, Width};
 use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId};
 
-/// Subnets vote from this number on: three honest subnets are a majority beside a hostile subnet.
+/// The minimum number of subnets at which quorums count subnets instead of nodes. With four
+/// subnets, three honest subnets still form a majority if the fourth is hostile.
 pub(crate) const MIN_VOTING_SUBNETS: usize = 4;
 
 /// Sorts nodes into the order in which they hold the records under a key: by distance in a
-/// cluster, and spread across subnets (IPv4 /24, IPv6 /48) in an open network. Subnets of
+/// trusted network, and spread across subnets (IPv4 /24, IPv6 /48) in an open network. Subnets of
 /// different IPv4 /16 and IPv6 /32 networks come before further subnets of the same network. A
 /// node without a public address is a subnet of its own.
 pub fn sort_holders<A: Address>(nodes: &mut Vec<Contact<A>>, key: Key, kind: NetworkKind) {
@@ -37,15 +39,15 @@ pub fn sort_holders<A: Address>(nodes: &mut Vec<Contact<A>>, key: Key, kind: Net
     });
 }
 
-/// The number of first nodes in the order that may hold a record if others refuse it. A read that
-/// finds nothing at the first k nodes continues this far.
+/// How far down the holder order a record can end up if earlier nodes refuse it. A read that finds
+/// nothing on the first k nodes continues this far.
 pub(crate) const fn reach(k: usize) -> usize {
     k.saturating_mul(2)
 }
 
-/// [`sort_holders`] for any list of nodes, each with its distance from the key and its address. A
-/// node without an address belongs to no subnet. Returns whether the order differs from that by
-/// distance.
+/// Like [`sort_holders`], but for any node type. `locate` returns a node's distance to the key and
+/// its address; a node without an address belongs to no subnet. Returns whether the result differs
+/// from a plain sort by distance.
 pub(crate) fn sort<T, A: Address>(
     nodes: &mut Vec<T>,
     kind: NetworkKind,
@@ -61,13 +63,18 @@ pub(crate) fn sort<T, A: Address>(
     if turns.is_sorted() {
         return false;
     }
+
+    // The sort is stable, so nodes with the same sort key stay ordered by distance.
     let mut with_turns: Vec<_> = turns.into_iter().zip(nodes.drain(..)).collect();
     with_turns.sort_by_key(|&(turn, _)| turn);
     nodes.extend(with_turns.into_iter().map(|(_, node)| node));
     true
 }
 
-/// The turn of each node in its subnet, and then in its wide subnet. The nodes are sorted by distance.
+/// Returns the sort key of each node: its turn, then its wide turn. For nodes with a single host,
+/// the turn is the number of closer nodes in the same subnet, and the wide turn is the number of
+/// closer nodes in the same wide subnet that have the same turn. `addresses` must be sorted by
+/// distance.
 fn turns_of<A: Address>(addresses: &[Option<&A>]) -> Vec<(u32, u32)> {
     let mut narrow = Turns::default();
     let mut wide = BTreeMap::<u32, Turns>::new();
@@ -77,8 +84,9 @@ fn turns_of<A: Address>(addresses: &[Option<&A>]) -> Vec<(u32, u32)> {
         turns.push((turn, wide.entry(turn).or_default().take(address, WIDE)));
     }
 
-    // A node without an address takes the latest wide turn in which it precedes all farther nodes.
-    // In the first turn, it would overtake the closer nodes of a network within one wide subnet.
+    // A node without an address, such as the local node, has so far been given wide turn 0. If the
+    // whole network is in one wide subnet, that would rank it ahead of closer nodes. Move it to the
+    // latest wide turn in which it still precedes all farther nodes.
     let mut earliest = u32::MAX;
     for (address, (turn, wide_turn)) in addresses.iter().zip(&mut turns).rev() {
         if address.is_none() {
@@ -90,7 +98,7 @@ fn turns_of<A: Address>(addresses: &[Option<&A>]) -> Vec<(u32, u32)> {
     turns
 }
 
-/// The number of replicas that these nodes count as: one for each node in a cluster,
+/// The number of replicas that these nodes count as: one for each node in a trusted network,
 /// and one for each subnet in an open network.
 pub(crate) fn count<'a, A: Address + 'a>(
     nodes: impl Iterator<Item = &'a Contact<A>>,
@@ -99,8 +107,8 @@ pub(crate) fn count<'a, A: Address + 'a>(
     count_by(nodes, kind, NARROW)
 }
 
-/// Whether `others` can hold this number of replicas without a peer. In an open network, the ids of
-/// one subnet replace no node of another subnet.
+/// Whether `others` can hold `replicas` replicas without `peer`. In an open network, extra nodes in
+/// one subnet cannot replace the only node of another subnet.
 pub(crate) fn can_replace<'a, A: Address + 'a>(
     peer: &Contact<A>,
     mut others: impl Iterator<Item = &'a Contact<A>> + Clone,
@@ -131,9 +139,11 @@ fn count_by<'a, A: Address + 'a>(
     nodes.filter(counts).count()
 }
 
-/// The number of these peers that come before this node as holders of a key. Where subnets vote,
-/// the ids of one subnet count once, and so cannot displace this node. `known_subnets` is the
-/// number of subnets that count for the quorum, including those that have failed.
+/// Returns how many of `peers` rank ahead of this node as holders of `key`.
+///
+/// If there are enough subnets for quorums to count subnets, each subnet counts once, so that many
+/// ids in one subnet cannot displace this node. `known_subnets` is the number of subnets that count
+/// towards the quorum, including failed subnets.
 pub(crate) fn local_rank<A: Address>(
     local: NodeId,
     key: Key,
@@ -152,15 +162,17 @@ pub(crate) fn local_rank<A: Address>(
     }
 }
 
-/// The turns that each subnet has taken, as bits. All nodes after the 64th of a subnet share
-/// the last turn.
+/// A bit set for each subnet of the turns that it has used. All nodes after the 64th of a subnet
+/// share the last turn.
 #[derive(Default)]
 struct Turns(BTreeMap<u64, u64>);
 
 impl Turns {
-    /// Takes the first turn that is free in all subnets of an address. An address may name several
-    /// hosts, so made-up hosts neither hide the real subnet of a node nor block an earlier turn of
-    /// another subnet.
+    /// Takes the first turn that is free in all subnets of `address`.
+    ///
+    /// An address can list several hosts, and a peer can make some of them up. Using the same turn
+    /// for all of them ensures that a fake host neither hides the node's real subnet nor blocks an
+    /// earlier turn of another subnet.
     fn take<A: Address>(&mut self, address: Option<&A>, width: Width) -> u32 {
         let hosts = address.map(Address::all_subnets).unwrap_or_default();
         let subnets = || hosts.iter().flatten().map(width);

@@ -1,5 +1,9 @@
-//! Answers an OFFER: extends the TTL of the values that this node has, and fetches the others
-//! from their holders.
+//! Answers an OFFER, in which a publisher sends the keys of immutable values instead of their
+//! bytes.
+//!
+//! This node extends the TTL of the values that it already has, and fetches the rest from the
+//! holders that the offer names. It answers `Wanted` for any value that it could not get, so that
+//! the publisher can name a holder or send the bytes (`replicas.rs`).
 //!
 //! ```text
 //!   extend all locally stored values ──────► it is there ───────────────────────────────────► Stored, Unchanged
@@ -97,6 +101,7 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
         if self.values.iter().any(is_at_store) {
             return QueryAction::Wait;
         }
+
         let ready = self.values.iter().filter_map(|value| match &value.state {
             State::Found(record) => Some(record.as_bytes().len()),
             _ => None,
@@ -105,6 +110,8 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
         if ready >= MAX_BUFFERED_BYTES {
             return self.store_found();
         }
+
+        // Try to extend the TTL of all values first. The store's reply shows which are missing.
         let mut values = Vec::new();
         for value in self.in_state(State::Offered) {
             value.state = State::Extending;
@@ -114,12 +121,13 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
             let source = Source::of(&self.from);
             return QueryAction::Store(StoreOp::ExtendTtl { values, source });
         }
+
         let fetching = |value: &OfferedValue<A>| match value.state {
             State::Fetching(id) => Some(id),
             _ => None,
         };
-        // A response without the value does not name its key, so no holder is asked for two at a
-        // time.
+        // Fetch the missing values, one per holder at a time. A "not found" response does not name
+        // its key, so concurrent requests to one holder could not be told apart.
         let asked: Vec<NodeId> = self.values.iter().filter_map(fetching).collect();
         let publisher = self.from.id;
         let is_free = |holder: &Contact<A>| !asked.contains(&holder.id);
@@ -132,13 +140,16 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
                 let holder = value.holders.remove(free);
                 value.state = State::Fetching(holder.id);
                 let mut query = record_query(value.key, Kind::Immutable);
-                // A node that names itself asks for this request.
+                // A fetch from a third party is subject to that holder's forwarding limit. A
+                // publisher that names itself as the holder has asked for the traffic, so no limit
+                // is needed.
                 if holder.id != publisher {
                     query.want = Want::Replica;
                 }
                 return QueryAction::Ask(holder, Request::FindValue(query));
             }
         }
+
         match (asked.is_empty(), ready) {
             (false, _) => QueryAction::Wait,
             (true, 0) => QueryAction::Finish,
@@ -158,19 +169,23 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
             Some(Found::Record(record)) => Some(record),
             _ => None,
         };
+
         let value = self.in_state(State::Fetching(from.id)).next();
         let value = value.ok_or(InvalidResponse)?;
-        // Only the offered key has passed admission.
+        // Reject any record other than the offered value, because only the offered key has passed
+        // admission.
         let is_other =
             |record: &Record| record.key() != value.key || record.kind() != Kind::Immutable;
         if record.as_ref().is_some_and(is_other) {
             return Err(InvalidResponse);
         }
+
         value.on_result(record);
         Ok(Vec::new().into())
     }
 
-    /// A holder has failed: the next one is asked.
+    /// Marks the value that the failed holder was asked for as missing, so that the next holder is
+    /// tried.
     fn on_failure(&mut self, id: NodeId) -> bool {
         for value in self.in_state(State::Fetching(id)) {
             value.state = State::Missing;
@@ -185,6 +200,7 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
                 verdict => State::Done(verdict),
             };
         }
+
         for (value, verdict) in self.in_state(State::Storing).zip(reply.verdicts()) {
             value.state = State::Done(verdict);
         }

@@ -1,9 +1,11 @@
 //! Placement: which nodes of a region store which records, in as few STOREs as possible.
 //!
-//! Keys with a common prefix have the same holders, so one lookup serves many records. Each record
-//! is assigned to the first of these nodes in its order (`holders.rs`), and each node is sent its
-//! records, one STORE at a time. If a node fails or refuses a record, the next one replaces it.
-//! `replicas.rs` decides what a node is sent.
+//! Keys with a common prefix have mostly the same holders, so one lookup serves many records. Each
+//! record is assigned to the first nodes in its holder order (`holders.rs`). Each node has a queue
+//! of assigned records, which it is sent in batches, one request at a time. If a node fails or
+//! refuses a record, the record is assigned to the next node in the order.
+//!
+//! `replicas.rs` decides whether a node is sent the record itself or an offer.
 
 use alloc::vec::Vec;
 
@@ -17,12 +19,14 @@ use crate::replication::summary::Prefix;
 use crate::routing::density::{NetworkSize, SybilDefence};
 use crate::{Address, Contact, Key, NetworkKind, NodeId, Verdict};
 
-/// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
+/// Limit on the bytes that one OFFER asks a node to fetch. They take two seconds at 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = MAX_RECORD_BYTES;
 
-/// Limit on the failed nodes that are remembered from earlier regions; the oldest is dropped first.
-/// Failed nodes get no further records, because a late response must not count for another STORE.
-/// The limit is twice the number of requests that can be abandoned at a time.
+/// Limit on the failed nodes remembered from earlier regions; the oldest is dropped first.
+///
+/// A failed node is sent no more records, because its late response could be mistaken for the
+/// response to a newer STORE. The limit is twice the number of requests that can be abandoned at a
+/// time.
 const MAX_FAILED_NODES: usize = 256;
 
 /// Parameters for the placement of records.
@@ -35,8 +39,8 @@ pub(crate) struct PlacementPolicy {
     pub(crate) holder_id: Option<NodeId>,
     /// The estimated size of the network, to detect Sybil clusters.
     pub(crate) network_size: Option<NetworkSize>,
-    /// No further STORE is sent while this number of bytes is in flight to the nodes of a region,
-    /// because they fill the queue of a slow uplink and delay everything else.
+    /// Limit on the bytes in flight to the nodes of a region. No new STORE is sent at the limit,
+    /// because it would queue up on a slow uplink and delay all other traffic.
     pub(crate) bytes_in_flight: usize,
     /// Immutable records of at least this size are offered before they are sent.
     pub(crate) offer_threshold: usize,
@@ -139,9 +143,11 @@ impl<A: Address> Recipient<A> {
         })
     }
 
-    /// Marks the waiting records for which there is an `entry` as sent, and returns these entries;
-    /// `None` if there are none. The node is to receive or fetch at most `max_bytes`, which fits a
-    /// record of any size.
+    /// Takes the next batch from this node's queue and marks it as sent. Records for which `entry`
+    /// returns `None` stay queued. Returns the entries, or `None` if the batch is empty.
+    ///
+    /// `max_bytes` limits how much the node has to receive or fetch, but the first record always
+    /// fits.
     fn take_batch<T>(
         &mut self,
         records: &mut [PlacedRecord<A>],
@@ -159,12 +165,15 @@ impl<A: Address> Recipient<A> {
             let Some(entry) = entry(payload, &next) else {
                 continue;
             };
+
+            // An offer that names no holders causes no transfer, so its bytes do not count.
             if next != Next::Offer(Vec::new()) {
                 bytes += payload.bytes();
             }
             if batch.len() == MAX_RECORDS || bytes > max_bytes && !batch.is_empty() {
                 break;
             }
+
             batch.push(index);
             entries.push(entry);
             replicas.on_sent(self.contact.id, &next);
@@ -172,6 +181,7 @@ impl<A: Address> Recipient<A> {
         if batch.is_empty() {
             return None;
         }
+
         self.waiting.retain(|index| !batch.contains(index));
         self.sent = Some(batch);
         Some(entries)
@@ -197,14 +207,16 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// Starts with the nodes of a region: the 2 k closest to one of its points, which a lookup has
-    /// found.
+    /// Starts a new region. The recipients are the nodes that `lookup` found: the 2k closest to one
+    /// key in the region.
     pub(super) fn begin(&mut self, lookup: &Lookup<A>, region: Prefix) {
         self.known = lookup.known_part(region, holders::reach(self.policy.k));
+
         self.nodes.retain(|node| node.has_failed);
         self.nodes
             .drain(..self.nodes.len().saturating_sub(MAX_FAILED_NODES));
         self.nodes.iter_mut().for_each(Recipient::reset);
+
         for contact in lookup.results() {
             if self.position(contact.id).is_none() {
                 self.nodes.push(Recipient::new(contact));
@@ -221,7 +233,8 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// A node has answered the lookup, at this address.
+    /// Handles a late response to the lookup. The node's address is now verified, so the node can
+    /// be sent its records.
     pub(super) fn on_found(&mut self, contact: &Contact<A>) {
         let mut nodes = self.nodes.iter_mut();
         let Some(node) = nodes.find(|node| node.contact.id == contact.id && !node.is_found) else {
@@ -270,7 +283,7 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// Whether the records can get all replicas without any one subnet.
+    /// Whether the records could still get all their replicas if one subnet dropped out.
     pub(super) fn has_spare_subnet(&self) -> bool {
         holders::count(self.live_nodes(), self.policy.kind) > self.replicas()
     }
@@ -316,30 +329,34 @@ impl<A: Address> RegionPlacement<A> {
             if self.known.contains(self.records[index].payload.key()) {
                 self.assign(index);
             } else if is_first {
-                // The lookup went to the first record. If its holders are not known now, they never
-                // will be.
+                // The lookup was aimed at the first unassigned record. If it did not find that
+                // record's holders, repeating it will not help, so the record needs its own lookup.
                 self.records[index].progress = Progress::NeedsLookup;
             }
             is_first = false;
         }
     }
 
-    /// Assigns a record to its first nodes, unless they are a Sybil cluster.
+    /// Assigns a record to the first nodes in its holder order. If those nodes look like a Sybil
+    /// cluster, marks the record as needing its own lookup instead.
     fn assign(&mut self, index: usize) {
         let payload = &self.records[index].payload;
         let policy = self.policy;
         let key = payload.key();
         let replicas = policy.replicas(payload.replicas());
         let order = self.order(key);
+
         let peers = order.iter().flatten().take(policy.k);
         let distances = peers.map(|&node| self.nodes[node].contact.id.distance(key));
-        // A TTL extension goes where the value is, and its holders were checked when it was stored.
+        // A TTL extension skips the Sybil check. It has to go to the nodes that hold the value, and
+        // they were checked when the value was stored.
         if payload.has_bytes()
             && SybilDefence::new(key, policy.k, policy.network_size).is_clustered(distances)
         {
             self.records[index].progress = Progress::NeedsLookup;
             return;
         }
+
         self.records[index].progress = Progress::Assigned;
         for node in order.into_iter().take(replicas) {
             self.assign_to(index, node);
@@ -359,6 +376,7 @@ impl<A: Address> RegionPlacement<A> {
         let mut nodes: Vec<_> = peers
             .chain(self.policy.holder_id.map(|id| (None, id, None)))
             .collect();
+
         holders::sort(&mut nodes, self.policy.kind, |&(_, id, address)| {
             (id.distance(key), address)
         });
@@ -376,12 +394,13 @@ impl<A: Address> RegionPlacement<A> {
             .add(self.nodes[node].contact.clone());
     }
 
-    /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a
-    /// time, and all STOREs in flight have [`PlacementPolicy::bytes_in_flight`] together.
+    /// Returns the next OFFER or STORE, with as many of one node's records as fit. Each node has at
+    /// most one request in flight, and STOREs pause at [`PlacementPolicy::bytes_in_flight`].
     pub(super) fn next(&mut self) -> Option<(Contact<A>, Request)> {
         while let Some((node, position)) = self.impossible_extension() {
             self.give_up_extension(node, position);
         }
+
         let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
         let is_ready =
             |node: &&mut Recipient<A>| node.is_found && !node.has_failed && node.sent.is_none();
@@ -394,7 +413,8 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
-    /// An unread value whose bytes are needed: by a node, or for a lookup of its own.
+    /// Returns a value that has to be read from the local store, either because a node needs its
+    /// bytes or because it will be republished with its own lookup.
     pub(super) fn next_to_read(&self) -> Option<UnreadValue> {
         self.records.iter().find_map(|placed| {
             let Payload::Unread(value) = placed.payload else {
@@ -409,8 +429,9 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
-    /// A node that needs the bytes of an extended value, because no holder could send them, and the
-    /// position of that value among the node's waiting records.
+    /// Finds a TTL extension that cannot succeed: the recipient lacks the value, no holder could
+    /// supply it, and this node does not have the bytes. Returns the recipient's index and the
+    /// position of the value in its queue.
     fn impossible_extension(&self) -> Option<(usize, usize)> {
         self.nodes.iter().enumerate().find_map(|(node, recipient)| {
             let needs_bytes = |&index: &usize| {
@@ -424,7 +445,7 @@ impl<A: Address> RegionPlacement<A> {
         })
     }
 
-    /// Assigns a waiting record of a node to the next candidate instead.
+    /// Gives up a TTL extension at one node, and assigns it to the next node in holder order.
     fn give_up_extension(&mut self, node: usize, position: usize) {
         let id = self.nodes[node].contact.id;
         let index = self.nodes[node].waiting.remove(position);
@@ -434,8 +455,10 @@ impl<A: Address> RegionPlacement<A> {
         self.assign_to_next(index);
     }
 
-    /// Bytes of the records in STOREs in flight. In an open network, late STOREs do not count: they
-    /// have left the uplink, and one subnet could otherwise hold up all other subnets.
+    /// The total size of the records in unanswered STOREs.
+    ///
+    /// In an open network, late STOREs are not counted. Their bytes have already left the uplink,
+    /// and counting them would let one slow subnet stall the writes to all other subnets.
     fn bytes_in_flight(&self) -> usize {
         let is_open = self.policy.kind == NetworkKind::Open;
         let mut bytes = 0;
@@ -455,8 +478,8 @@ impl<A: Address> RegionPlacement<A> {
         bytes
     }
 
-    /// Whether at least half of the nodes that were sent records have answered. Fewer than four do
-    /// not count.
+    /// Whether at least half of the nodes that were sent records have answered. Always true for
+    /// fewer than four nodes, which is too small a sample.
     pub(super) fn is_mostly_answered(&self) -> bool {
         let count = |wanted: fn(&&Recipient<A>) -> bool| self.nodes.iter().filter(wanted).count();
         let answered = count(|node| node.has_answered);
@@ -464,14 +487,17 @@ impl<A: Address> RegionPlacement<A> {
         answered + pending < MIN_LATE_PEERS || pending <= answered
     }
 
-    /// A node has answered a STORE or OFFER, maybe after it was abandoned.
+    /// Handles a node's response to a STORE or OFFER, which may arrive after the request was
+    /// abandoned.
     pub(super) fn on_verdicts(&mut self, id: NodeId, verdicts: &[Verdict]) {
         let Some(node) = self.position(id) else {
             return;
         };
+
         let sent = self.nodes[node].sent.take();
         self.nodes[node].has_answered = true;
         self.nodes[node].is_late = false;
+
         for (index, verdict) in sent.into_iter().flatten().zip(verdicts) {
             let is_final = self.records.get_mut(index).is_none_or(|placed| {
                 placed.replicas.on_verdict(id, *verdict)
@@ -483,14 +509,15 @@ impl<A: Address> RegionPlacement<A> {
                 self.nodes[node].waiting.push(index);
                 continue;
             }
-            // Another node has replaced it already if it was abandoned.
+
+            // If the node is marked as failed, `on_failure` has already reassigned its records.
             if verdict.needs_other_holder() && !self.nodes[node].has_failed {
                 self.assign_to_next(index);
             }
         }
     }
 
-    /// A node has failed: the next nodes get the records that it did not store.
+    /// Marks a node as failed, and reassigns its queued and unanswered records.
     pub(super) fn on_failure(&mut self, id: NodeId) {
         let Some(node) = self
             .position(id)
@@ -498,10 +525,12 @@ impl<A: Address> RegionPlacement<A> {
         else {
             return;
         };
+
         self.nodes[node].has_failed = true;
         for placed in &mut self.records {
             placed.replicas.on_failure(id);
         }
+
         let mut indexes = core::mem::take(&mut self.nodes[node].waiting);
         indexes.extend(self.nodes[node].sent.iter().flatten());
         for index in indexes {
@@ -517,6 +546,7 @@ impl<A: Address> RegionPlacement<A> {
         else {
             return;
         };
+
         let is_free = |node: &Option<usize>| match *node {
             Some(node) => !replicas.contains(self.nodes[node].contact.id),
             None => !replicas.is_local_holder,

@@ -1,11 +1,11 @@
-//! Publishes many records, region by region: those of the application, and the node's own ones when
-//! they are due.
+//! Publishes many records, region by region. This serves both the application's bulk writes and the
+//! republishing of leased records that are due.
 //!
-//! A node with a hundred thousand keys cannot look up each of them every day. But keys with a
-//! common prefix have the same holders. So the key space is divided into *regions* with k/2 to k
-//! nodes each. One lookup of a random point finds the 2 k nodes around it, which include the k
-//! closest to nearly every key of the region. Each of them gets its records in as few STOREs as
-//! possible (`placement.rs`).
+//! A node with 100,000 keys cannot afford a lookup for each key every day. Keys with a common
+//! prefix have mostly the same holders, though, so the key space is divided into *regions* of k/2
+//! to k nodes. One lookup of a random key in a region finds the 2k surrounding nodes, which include
+//! the k closest nodes for nearly every key of the region. Each node is then sent its records in as
+//! few STOREs as possible (`placement.rs`).
 //!
 //! ```text
 //!   look up a region ─► assign its records to the closest nodes ─► OFFERs and STOREs, k nodes for each record ─┐
@@ -13,11 +13,13 @@
 //!        └── next region    └── next page of due records ◄─────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The application gives records of one or more regions. Due records are those of one region, read
-//! page by page from the local store, which is sorted by key: the memory is that of one page,
-//! whatever the number of keys. Progress is written to the store, so that no record is sent twice
-//! if the query ends early. Immutable values are offered by their keys, and read only for a node
-//! that lacks them.
+//! A bulk write has all its records in memory, and visits their regions one after another.
+//!
+//! A republishing query covers a single region. It reads the due records from the local store in
+//! key order, one page at a time, so its memory use does not depend on the number of keys. It saves
+//! each record's next due time as it goes, so finished records are not sent again if the query ends
+//! early. Most immutable values are offered by key, and read from the store only if a node lacks
+//! them.
 
 use alloc::vec::Vec;
 
@@ -40,17 +42,16 @@ use crate::{
     UnixTime,
 };
 
-/// Signed records of one region that are reported to the application as expiring; further ones are
-/// reported next time.
+/// Limit on the signed records per region that are reported to the application as expiring. The
+/// rest are reported the next time.
 const MAX_EXPIRING: usize = 64;
 
-/// Bytes of the records of a page, which is in memory until its holders have answered. Sent once,
-/// they take a second over an uplink of 10 Mbit/s.
+/// Limit on the size of a page, which stays in memory until its holders have answered. Sending one
+/// copy takes about a second at 10 Mbit/s.
 const MAX_PAGE_BYTES: usize = 1 << 20;
 
-/// Pages that are stored at the nodes that one lookup has found: up to 16 MiB, which take 14
-/// seconds over an uplink of 10 Mbit/s. Then the region is looked up again, because it may have new
-/// nodes.
+/// Limit on the pages sent after one lookup: up to 16 MiB, or 14 seconds at 10 Mbit/s. The region
+/// is then looked up again, because new nodes may have joined.
 const MAX_PAGES: usize = 16;
 
 /// The options that all records of a bulk write share; see [`Write`](crate::operation::Write).
@@ -98,16 +99,16 @@ pub(crate) struct Publish<A> {
     reason = "a node has a few of these queries at a time"
 )]
 enum Origin {
-    /// The application gives them. With `republish` they become leases.
+    /// A bulk write by the application. With `republish`, the records are also leased.
     Application { republish: bool },
-    /// The local store has them.
+    /// Leased records in the local store that are due.
     Due(Republish),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The local store leases the records of the application. They are due again soon, until enough
-    /// nodes have accepted them, even if the query ends early.
+    /// The local store is leasing the application's records. They get an early due time at first,
+    /// so that they are retried soon if the query ends before enough nodes have accepted them.
     Leasing,
     LookingUp,
     /// The local store is asked for a page next.
@@ -124,7 +125,7 @@ pub(crate) struct Republish {
     /// Selects the next page of due records.
     next_page: Due,
     started: UnixTime,
-    /// The due record that started it, until the region is looked up.
+    /// The due record that triggered this query. It is taken once the region has been looked up.
     first: Option<Leased>,
     /// Pages that were read.
     pages: usize,
@@ -150,8 +151,9 @@ impl Republish {
         self.next_page.after
     }
 
-    /// Whether a signed record has less than its original TTL left, because its owner did not
-    /// republish it. One with a longer TTL than others need not be signed each time.
+    /// Whether a signed record is running out because its owner has not signed it again, which
+    /// shows in less than its original TTL being left. A long-lived record does not need a new
+    /// signature each time, so it only counts once less than `REPUBLISHED_TTL` is left.
     fn is_expiring(&self, record: &Record) -> bool {
         record.issued().is_some_and(|issued| {
             let ttl = Duration::from_secs(record.end().secs_since(issued));
@@ -161,7 +163,7 @@ impl Republish {
 }
 
 impl<A: Address> Publish<A> {
-    /// Publishes records of the application, and first those of a region.
+    /// Creates a bulk write of the application's records, starting with the records in `region`.
     pub(crate) fn for_application(
         region: Prefix,
         records: impl Iterator<Item = Payload>,
@@ -174,6 +176,7 @@ impl<A: Address> Publish<A> {
         } else {
             State::LookingUp
         };
+
         let mut task = Self::new(Origin::Application { republish }, region, state, policy);
         task.wait = write.wait;
         task.placement.is_blind = write.is_blind;
@@ -217,7 +220,7 @@ impl<A: Address> Publish<A> {
         }
     }
 
-    /// The lookup of the next region begins.
+    /// Sets the region whose lookup is starting.
     pub(crate) const fn begin(&mut self, region: Prefix) {
         self.region = region;
     }
@@ -241,8 +244,9 @@ impl<A: Address> Publish<A> {
         }
     }
 
-    /// Whether each record has its quorum, and only late nodes are left. Waiting for the other
-    /// nodes costs little, and keeps a bulk load from outrunning them.
+    /// Whether the result can be reported early: every record has its quorum, and only late nodes
+    /// have yet to answer. Responsive nodes are always awaited, because that costs little and
+    /// provides backpressure for a bulk load.
     pub(crate) fn is_decided(&self, lookup: &Lookup<A>) -> bool {
         if self.wait == Wait::All
             || self.state != State::Sending
@@ -266,14 +270,15 @@ impl<A: Address> Publish<A> {
             })
     }
 
-    /// Whether each record that is being sent has a majority and its explicit quorum. Records that
-    /// have yet to be sent need a spare subnet.
+    /// Whether every record in flight has a majority and meets the explicit quorum, if there is
+    /// one. If more records will follow, there must also be a subnet to spare.
     pub(crate) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
         let records = || self.placement.records.iter();
         let has_more = matches!(self.origin, Origin::Due(_))
             || records().any(|placed| placed.progress == Progress::Unassigned);
 
-        // Later records may need each subnet, but not a subnet whose ids refuse one after another.
+        // Without a spare subnet, later records may need every subnet. The exception is a subnet
+        // whose nodes refuse or fail one after another, which is not worth waiting for.
         let needs_all_subnets = has_more
             && !self.placement.has_spare_subnet()
             && !records().any(|placed| placed.replicas.is_retrying_subnet());
@@ -304,8 +309,8 @@ impl<A: Address> Publish<A> {
         }
     }
 
-    /// Whether the records can be sent while the lookup still waits for late nodes. These stay
-    /// holders until they fail, so the quorums are the same.
+    /// Whether sending can start while the lookup is still waiting for late nodes. Late nodes stay
+    /// in the replica set until they fail, so starting early does not change any quorum.
     fn may_begin_early(&self, lookup: &Lookup<A>) -> bool {
         self.wait != Wait::All && lookup.is_settled() && lookup.has_mostly_answers()
     }
@@ -327,7 +332,8 @@ impl<A: Address> Publish<A> {
 
         self.storing = indexes;
         match self.origin {
-            // A batch has either records or keys.
+            // A batch never mixes full records with bare keys (see `write_settled`), so an empty
+            // `entries` means a batch of keys.
             Origin::Due(_) if entries.is_empty() => QueryAction::Reschedule { values, when },
             _ if entries.is_empty() => QueryAction::Store(StoreOp::ExtendTtl {
                 values,
@@ -379,17 +385,23 @@ impl<A: Address> Publish<A> {
         }
     }
 
-    /// Writes finished records to the local store: together those that are due at the same time.
+    /// Writes the next batch of finished records to the local store, unless a write is in progress.
     fn write_settled(&mut self) -> Option<QueryAction<A>> {
         if !self.storing.is_empty() {
             return None;
         }
+
         let records = self.placement.records.iter().enumerate();
-        // A local replica that is not a lease has no due time, and may be needed for the quorum.
+        // A lease is written after its holders have answered, because their verdicts determine its
+        // due time. A plain local replica has no due time and may be needed for the quorum, so it
+        // can be written earlier.
         let is_urgent = (self.wait != Wait::All || self.placement.policy.kind == NetworkKind::Open)
             && matches!(self.origin, Origin::Application { republish: false });
         let settled = records
             .filter(|(_, placed)| (is_urgent || placed.is_settled()) && self.must_write(placed));
+
+        // One store operation has a single due time, and takes either full records or bare keys.
+        // Batch the first finished record with all records that match it in both respects.
         let batch_of = |placed: &PlacedRecord<A>| {
             (
                 self.next_republish(placed),
@@ -433,7 +445,7 @@ impl<A: Address> Publish<A> {
         self.storing.is_empty() && self.placement.records.iter().all(is_complete)
     }
 
-    /// All records of the region or page are stored: continues with the next one.
+    /// Moves on to the next region or page once all current records are finished.
     fn complete(&mut self) -> Option<QueryAction<A>> {
         let records = &self.placement.records;
         match &mut self.origin {
@@ -469,17 +481,20 @@ impl<A: Address> Publish<A> {
         let Origin::Due(republish) = &mut self.origin else {
             return;
         };
+
         self.state = if page.is_empty() {
             State::Done
         } else {
             State::Sending
         };
+
         let mut bytes = 0;
         for DueRecord { record, due, .. } in page {
             let payload = Payload::from(record);
             bytes += payload.bytes();
             if bytes > MAX_PAGE_BYTES {
-                // The first one always fits. The others are read again for the next page.
+                // The page is full; its first record always fits. The remaining records are read
+                // again for the next page.
                 break;
             }
             republish.next_page.after = Some(payload.slot());
@@ -488,6 +503,7 @@ impl<A: Address> Publish<A> {
             self.placement.add(payload);
         }
         self.placement.assign_all();
+
         for placed in &self.placement.records {
             let Some(record) = placed.payload.record() else {
                 continue;
@@ -510,8 +526,8 @@ impl<A: Address> Publish<A> {
         QueryAction::Store(StoreOp::get(query))
     }
 
-    /// The local store has read a value. A value that it has lost can still be republished at its
-    /// holders.
+    /// Takes the bytes of a value that the local store was asked to read. If the store has lost the
+    /// value, falls back to extending the TTL of the replicas on its holders.
     fn on_read(&mut self, value: UnreadValue, record: Option<Record>) {
         let UnreadValue {
             key,
@@ -519,9 +535,13 @@ impl<A: Address> Publish<A> {
             expiry,
             ..
         } = value;
+
         let record =
             record.filter(|record| record.key() == key && record.kind() == Kind::Immutable);
         let record = record.map(|record| record.with_expiry(expiry));
+
+        // A value that is not in the current page is the record that triggered the query. It is
+        // only read here if it needs its own lookup.
         let mut needs_lookup = true;
         let is_read = |placed: &&mut PlacedRecord<A>| matches!(placed.payload, Payload::Unread(unread) if unread == value);
         if let Some(placed) = self.placement.records.iter_mut().find(is_read) {
@@ -533,6 +553,7 @@ impl<A: Address> Publish<A> {
             placed.payload = record.clone().map_or(extension, Payload::Record);
             needs_lookup = placed.progress == Progress::NeedsLookup;
         }
+
         if let Origin::Due(due) = &mut self.origin {
             due.unplaced.extend(record.filter(|_| needs_lookup));
         }
@@ -560,14 +581,17 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                         Step::Wait if !self.may_begin_early(lookup) => return QueryAction::Wait,
                         Step::Wait | Step::Done => self.placement.begin(lookup, self.region),
                     }
+
                     self.state = match self.origin {
                         Origin::Application { .. } => State::Sending,
                         Origin::Due(_) if self.placement.has_no_nodes() => State::Done,
                         Origin::Due(_) => State::Loading,
                     };
                     self.placement.assign_all();
-                    // A Sybil cluster at a key leaves only other parts of the region known, where
-                    // no page has the key.
+
+                    // If a Sybil cluster surrounds the record that triggered this query, the lookup
+                    // may only cover a part of the region that excludes the record. No page would
+                    // contain the record then, so give it its own lookup.
                     if let Origin::Due(due) = &mut self.origin {
                         let known = self.placement.known;
                         match due
@@ -585,9 +609,11 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     let Origin::Due(due) = &mut self.origin else {
                         return QueryAction::Finish;
                     };
+
                     self.state = State::Reading;
                     due.pages += 1;
-                    // Due records of the rest of the region stay due, and follow next.
+                    // Read only the part of the region whose holders are known. Records in the rest
+                    // of the region stay due, so the next scan finds them.
                     due.next_page.within = self.placement.known;
                     return QueryAction::Store(StoreOp::Due(due.next_page));
                 }
@@ -596,6 +622,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     if let Some(action) = self.write_settled() {
                         return action;
                     }
+
                     // All needed values are read before any is sent, so that they share STOREs.
                     if let Some(value) = self.placement.next_to_read() {
                         return if self.storing.is_empty() {
@@ -604,9 +631,11 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                             QueryAction::Wait
                         };
                     }
+
                     if let Some((contact, request)) = self.placement.next() {
                         return QueryAction::Ask(contact, request);
                     }
+
                     if !self.is_complete() {
                         return QueryAction::Wait;
                     }
@@ -644,7 +673,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         self.placement.on_late(id);
     }
 
-    /// The peer gets no further records.
+    /// Reassigns the peer's records, and sends the peer nothing more.
     fn on_failure(&mut self, id: NodeId) -> bool {
         self.placement.on_failure(id);
         false
@@ -657,6 +686,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         if self.state == State::Reading {
             return self.on_page(reply.into_due());
         }
+
         let storing = core::mem::take(&mut self.storing);
         if let Origin::Due(due) = &mut self.origin {
             if reply.has_stored() {
@@ -665,10 +695,13 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 due.has_leftovers = true;
             }
         }
+
         for (index, verdict) in storing.into_iter().zip(reply.verdicts()) {
             let Some(placed) = self.placement.records.get(index) else {
                 continue;
             };
+            // A key-value pair must not be sent if its lease was refused (see `needs_lease_first`).
+            // Marking it as written keeps it from being assigned to any node.
             let is_withheld = self.lacks_lease(placed)
                 && !verdict.is_acknowledgement()
                 && placed.payload.record().is_some_and(needs_lease_first);
@@ -698,7 +731,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         self.placement.is_mostly_answered()
     }
 
-    /// The result for each record of the application; `None` if no node has any.
+    /// Reports the result for each record of a bulk write. Republishing produces no event.
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let Origin::Application { republish } = self.origin else {
             return None;
@@ -715,6 +748,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             ),
         };
         let placements = records.iter().map(placement).collect();
+
         let has_outcome = |placed: &PlacedRecord<A>| {
             placed.replicas.has_outcome()
                 || placed.progress == Progress::NeedsLookup
@@ -722,7 +756,9 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     && placed.progress == Progress::Written
                     && !placed.replicas.is_stored_locally()
         };
-        // A blind write without any verdict has skipped the local store. Its puts decide what follows.
+
+        // A blind write skips the local store if no peer has sent a verdict. Report the placements
+        // anyway, so that the put of each record can decide how to continue.
         let has_skipped_store =
             self.placement.is_blind && self.placement.policy.holder_id.is_some();
         let has_result = has_skipped_store || records.is_empty() || records.iter().any(has_outcome);

@@ -1,16 +1,20 @@
 //! Chooses the peers with which this node compares its records (`anti_entropy.rs`).
 //!
-//! Holders do not republish the records of others. Instead, each node compares the records for
-//! whose keys it is responsible (`routing/table/responsibility.rs`) with a few other holders, and
-//! fetches the missing ones. So a node that is new, returns, or replaces a dead holder gets each
-//! record once, from one peer and not from k. If nothing has changed, a repair costs a hundred
-//! bytes for each peer, whatever the number of records.
+//! Holders do not republish records on behalf of their publishers. Instead, each node works out
+//! which segments of the key space it is responsible for (`routing/table/responsibility.rs`),
+//! compares them with a few other holders, and fetches what it lacks. A node that joins, returns or
+//! replaces a dead holder thus receives each record once instead of k times. If nothing has
+//! changed, a repair costs about 100 bytes per peer, regardless of the number of records.
 //!
-//! The records of an optional kind are compared like those with k replicas. If a peer does not know
-//! the kind, the next holder of the segment takes its place.
+//! The plan consists of *rounds*. Each round is a small set of peers that together cover the
+//! segments, and no peer appears in two rounds.
 //!
-//! In a cluster a node compares with all of its neighbours, because a few machines may
-//! differ in any way, and `healthy` promises that nothing is left to fetch.
+//! Records of an optional kind, which not every node supports, are compared under the same prefixes
+//! as records with k replicas. If a peer does not support the kind, the next holder of the segment
+//! is asked instead.
+//!
+//! In a trusted network there is a single round with all neighbours. The stores of a few machines
+//! can differ in arbitrary ways, and the `healthy` status promises that nothing is left to fetch.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -24,7 +28,8 @@ use crate::rng::Rng;
 use crate::routing::table::{ClosestScratch, RoutingTable};
 use crate::{Address, Contact, Key, NetworkKind, NodeId};
 
-/// Holders with which a repair compares each segment: one may have no records, and one may lie.
+/// The number of holders with which a repair compares each segment. Three allows for one holder
+/// that has no records and another that lies.
 const REPAIR_PEERS: usize = 3;
 
 /// Plans comparisons from the routing table.
@@ -39,8 +44,7 @@ pub(crate) struct Planner<'a, A> {
 }
 
 impl<A: Address> Planner<'_, A> {
-    /// The segments for which this node is responsible: fewer nodes come before it than there are
-    /// replicas.
+    /// The segments in which this node belongs to the replica set.
     fn responsibilities(&self) -> Vec<Segment> {
         let of_class = |replicas: ReplicaClass| {
             let prefixes = self
@@ -55,22 +59,26 @@ impl<A: Address> Planner<'_, A> {
             .collect()
     }
 
-    /// Fetches missing records from other holders. A `thorough` repair tries up to k of them,
-    /// because the first peers of a new node may lie, or have no records either.
+    /// Plans the fetch phase of a repair. A `thorough` repair tries up to k holders per segment,
+    /// because the first peers of a new node may lie or have no records themselves.
     pub(crate) fn repair(&mut self, thorough: bool) -> AntiEntropy<A> {
         let segments = self.responsibilities();
         let mut chosen = BTreeSet::new();
+
         if self.kind.is_trusted() {
             let neighbours = self.holders(self.table.local().to_key(), holders::reach(self.k));
             let segments = self.with_optional_kinds(segments);
             let round = neighbours.into_iter().map(|peer| (peer, segments.clone()));
             return AntiEntropy::new(self.kind, vec![round.collect()], true);
         }
+
         let count = REPAIR_PEERS.max(if thorough { self.k } else { 0 });
-        // The ids of one subnet can lie in every segment, and would each claim to cover some
-        // of them. Their answers alone must not end a repair, so all rounds run.
+        // If some contacts share a subnet, one operator may have an id in every segment and so make
+        // up a whole round. That operator's answers alone must not end the repair, so the repair is
+        // *wide*: it chooses among more holders, and does not stop after the first round.
         let contacts = self.table.contacts().map(|entry| entry.contact);
         let is_wide = holders::count(contacts, self.kind) < self.table.len();
+
         let mut rounds: Vec<_> = (0..count)
             .map(|_| self.round(&segments, &mut chosen, is_wide))
             .collect();
@@ -101,9 +109,11 @@ impl<A: Address> Planner<'_, A> {
             .collect()
     }
 
-    /// A few peers that together should hold all records of these segments (a greedy set cover),
-    /// without those `chosen` before. A peer is chosen once, so in a wide round it gets every
-    /// segment that it may hold, even if another peer has covered the segment: that peer may lie.
+    /// Plans one round: a few peers that together should hold all records of `segments`, found by
+    /// greedy set cover. Peers in `chosen` are skipped, and the selected peers are added to it.
+    ///
+    /// With `is_wide`, a peer is assigned every segment that it may hold, even if another peer
+    /// already covers the segment. That other peer may lie, and no peer is chosen a second time.
     fn round(
         &mut self,
         segments: &[Segment],
@@ -113,8 +123,8 @@ impl<A: Address> Planner<'_, A> {
         let mut uncovered: Vec<(Segment, Vec<Contact<A>>)> = Vec::with_capacity(segments.len());
         for &segment in segments {
             let key = self.rng.key_in(segment.prefix);
-            // A holder of this key may not be one of the other keys of the segment; the closer half
-            // likely is.
+            // The holders of one random key need not hold the rest of the segment, but the closer
+            // half of them probably do.
             let replicas = segment.replicas.count(self.k, self.chunk_replicas);
             let mut holders = self.holders(
                 key,
@@ -127,10 +137,11 @@ impl<A: Address> Planner<'_, A> {
             holders.retain(|holder| !chosen.contains(&holder.id));
             uncovered.push((segment, holders));
         }
+
         let mut assignments = Vec::new();
         let mut covered = Vec::new();
         loop {
-            // The peer that covers most segments; a random one, if there are several.
+            // Pick the peer that covers the most remaining segments, breaking ties at random.
             let mut coverage: BTreeMap<NodeId, (usize, u64, &Contact<A>)> = BTreeMap::new();
             for holder in uncovered.iter().flat_map(|(_, holders)| holders) {
                 let tiebreak = self.rng.next_u64();
@@ -143,6 +154,7 @@ impl<A: Address> Planner<'_, A> {
                 return assignments;
             };
             chosen.insert(peer.id);
+
             if !is_wide {
                 covered.clear();
             }

@@ -1,17 +1,20 @@
-//! How the replicas of one record get to their nodes, and what the verdicts mean. Single writes,
-//! bulk writes and republishing share these rules.
+//! Tracks the replicas of one record during a write: what to send each node next, and what the
+//! nodes' responses (*verdicts*) add up to. Single writes, bulk writes and republishing all use
+//! these rules.
 //!
-//! Signed and small records are sent to each node. The bytes of a large immutable value leave this
-//! node about once, and not once for each replica:
+//! Signed records and small values are sent directly to each node. A large immutable value is
+//! normally uploaded only once. The node that receives it becomes a *source*, from which the other
+//! nodes fetch it:
 //!
 //! ```text
 //!   OFFER to all ─► STORE at the first node that wants it ─► OFFER to the others, naming that node ─► they fetch it
 //! ```
 //!
-//! A node passes on only values that it was sent, once for each replica (`forwarding.rs`). A node
-//! that could not fetch a value gets its bytes, and can then pass it on too.
-//! In an open network, the other such nodes try once more at that new source. A source that withholds
-//! the value then costs this node one transfer, and not one for each replica.
+//! A node forwards only values that it received in a STORE, and only once per replica
+//! (`forwarding.rs`). If a node fails to fetch the value, it is sent a STORE and becomes another
+//! source. In an open network, the other nodes whose fetch failed then retry once at that new
+//! source. A source that withholds the value thus costs the publisher one extra upload, rather than
+//! one per replica.
 
 use alloc::vec::Vec;
 
@@ -28,14 +31,15 @@ use crate::{
     Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, UnixTime, Verdict,
 };
 
-/// Nodes that fetch a value from one source at a time: the other holders of a chunk, by default.
+/// The number of nodes that fetch a value from one source concurrently. By default, that is all
+/// other holders of a chunk.
 pub(crate) const FETCHES_PER_SOURCE: usize = 4;
 
-/// The most subnets that are avoided as sources of one value. If further sources are slow, so is the
-/// network, and sending the value again would not help.
+/// Limit on the subnets that are avoided as slow sources of one value. If even more sources are
+/// slow, the network itself is slow, and uploading the value again would not help.
 const MAX_SLOW_SOURCES: usize = 3;
 
-/// What a write places.
+/// What a write delivers to the holders.
 #[derive(Debug, Clone)]
 pub(crate) enum Payload {
     Record(Record),
@@ -145,7 +149,7 @@ pub(crate) struct Replicas<A> {
     /// The number of replicas in a network with enough nodes.
     target: usize,
     replicas: Vec<Replica<A>>,
-    /// The subnets from which other subnets do not fetch the value.
+    /// The subnets that have been slow sources. Nodes outside them do not fetch the value there.
     slow_sources: Vec<u64>,
     /// Whether this node is one of the closest, so that its replica counts.
     pub(crate) is_local_holder: bool,
@@ -159,9 +163,10 @@ struct Replica<A> {
     node: Contact<A>,
     /// The last message to the node.
     sent: Sent,
-    /// The source of its first fetch, while it may try a second source.
+    /// The source named for the node's first fetch. The next message clears it, so that the node
+    /// retries at most once.
     first_source: Option<NodeId>,
-    /// Whether the node has not answered it yet.
+    /// Whether the last message is still unanswered.
     is_in_flight: bool,
     /// Whether the response to that message is late.
     is_late: bool,
@@ -194,7 +199,7 @@ enum Sent {
     Record,
 }
 
-/// What a node is sent next of a record.
+/// The next message about a record to send to a node.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// An OFFER that names these holders.
@@ -245,15 +250,15 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// Removes a node whose first message was not sent. Other nodes would wait to fetch the value
-    /// from it.
+    /// Removes a node whose first message could not be sent. If it stayed, other nodes would wait
+    /// for it to become a source.
     pub(crate) fn remove_unasked(&mut self, node: NodeId) {
         self.replicas
             .retain(|replica| replica.node.id != node || replica.has_answered);
     }
 
-    /// A node has answered. It counts for the subnet of this address, and not for those that other
-    /// peers have named.
+    /// Records the address from which a node has answered. The node then counts towards the subnet
+    /// of that address, rather than of the addresses that other peers claimed for it.
     pub(crate) fn set_verified(&mut self, node: &Contact<A>) {
         if let Some(replica) = self.get_mut(node.id) {
             replica.node = node.clone();
@@ -292,8 +297,8 @@ impl<A: Address> Replicas<A> {
             .is_some_and(|verdict| verdict.is_acknowledgement())
     }
 
-    /// The local store has replied. A leased record stays leased, even if the store fails to write
-    /// its next due time.
+    /// Records the verdict of the local store. An earlier acknowledgement is kept, because a record
+    /// stays leased even if the store later fails to write its next due time.
     pub(crate) fn on_local_verdict(&mut self, verdict: Option<Verdict>) {
         if !self.is_stored_locally() {
             self.local_verdict = verdict;
@@ -302,15 +307,17 @@ impl<A: Address> Replicas<A> {
 
     /// Whether a peer has sent a verdict, and has not objected to this node's clock.
     ///
-    /// A blind write without a lease changes the local store only then. Otherwise the failed put
-    /// of a node that is cut off would stay there, and replace an acknowledged value later.
+    /// A blind write without a lease is applied to the local store only once this is true.
+    /// Otherwise a put that failed during a partition would remain in the local store, and could
+    /// later overwrite an acknowledged value.
     pub(crate) fn has_reached_peer(&self) -> bool {
         let wrong_clock = Verdict::Refused(RecordError::FromTheFuture);
         self.verdicts().any(|(_, verdict)| verdict != wrong_clock)
     }
 
-    /// Whether no peer has taken the record, and a peer has objected to its dates. The local store
-    /// must then keep the dates and the due time of the lease, which are from a better clock.
+    /// Whether no peer has stored the record and at least one has rejected its timestamps. The
+    /// local clock is then probably wrong, so the store must keep the lease's existing timestamps
+    /// and due time.
     pub(crate) fn is_refused_for_date(&self) -> bool {
         let is_objection = |verdict| {
             matches!(
@@ -341,6 +348,7 @@ impl<A: Address> Replicas<A> {
                 poll.cast(node, verdict.into());
             }
         }
+
         if self.is_storing {
             let verdict = self.local_verdict.filter(|_| self.is_local_holder);
             poll.local = Some(verdict.map_or(Vote::Pending, Vote::from));
@@ -348,8 +356,9 @@ impl<A: Address> Replicas<A> {
         poll.tally(self.kind, self.target, has_ended)
     }
 
-    /// When to republish the record, if it is leased: soon, unless a write quorum has answered. A
-    /// permanent refusal counts as well, because it would be the same in ten minutes.
+    /// Decides when a leased record is republished next. It is retried soon if it is outdated or if
+    /// less than a write quorum has answered. A permanent refusal counts as an answer, because a
+    /// retry would be refused too.
     pub(crate) fn next_republish(&self, policy: &PlacementPolicy) -> NextRepublish {
         let declined = self
             .verdicts()
@@ -359,6 +368,7 @@ impl<A: Address> Replicas<A> {
         let lasting = self
             .verdicts()
             .filter(|(_, verdict)| !is_temporary(*verdict));
+
         if self.replicas.is_empty()
             || self.is_outdated(policy)
             || lasting.count() - declined < needed
@@ -434,7 +444,8 @@ impl<A: Address> Replicas<A> {
         replicas.all(|replica| replica.verdict.is_some() || replica.has_failed)
     }
 
-    /// Whether it waits for a node in a subnet in which another node has refused or failed.
+    /// Whether a request is in flight to a subnet in which another node has already refused or
+    /// failed.
     pub(crate) fn is_retrying_subnet(&self) -> bool {
         let is_replaced = |replica: &&Replica<A>| {
             replica
@@ -459,7 +470,7 @@ impl<A: Address> Replicas<A> {
         self.live().count()
     }
 
-    /// How many of these have answered any message about the record.
+    /// How many of the nodes counted by `len` have answered any message about the record.
     pub(crate) fn answered(&self) -> usize {
         self.live().filter(|replica| replica.has_answered).count()
     }
@@ -469,14 +480,16 @@ impl<A: Address> Replicas<A> {
         replicas.filter(|replica| !replica.has_failed || replica.verdict.is_some())
     }
 
-    /// Whether a node wants the record that it was offered.
+    /// Whether a node is waiting for its next message: it has not failed, has no request in flight,
+    /// and has not given a final verdict.
     pub(crate) fn is_waiting(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|replica| {
             !replica.is_in_flight && !replica.has_failed && replica.verdict.is_none()
         })
     }
 
-    /// No holder in another subnet waits for this subnet, or fetches the value there.
+    /// Marks a subnet as a slow source, so that other holders neither wait for it nor fetch the
+    /// value from it.
     pub(crate) fn avoid_source(&mut self, subnet: u64) {
         if self.is_offered
             && self.has_bytes
@@ -506,16 +519,16 @@ impl<A: Address> Replicas<A> {
         self.replicas.iter().filter(is_counted)
     }
 
-    /// The fetches in flight for which a node of this subnet waits. In an open network, the ids of
-    /// another subnet count once.
+    /// The number of fetches in flight that compete with a new fetch from `subnet`. In an open
+    /// network, all fetches from any one other subnet count as a single fetch.
     fn competing_fetches(&self, subnet: Option<u64>) -> usize {
         let nodes = || self.in_flight(Sent::Holders).map(|replica| &replica.node);
         let own = nodes().filter(|node| node.subnet() == subnet).count();
         own + holders::count(nodes().filter(|node| node.subnet() != subnet), self.network)
     }
 
-    /// The other subnet at which the first fetch of a node has failed, if a second fetch is worth its
-    /// time. After a stalled fetch, it is not.
+    /// If a node's first fetch failed and is worth retrying elsewhere, returns the subnet of the
+    /// source that failed. A fetch from a slow source or from the node's own subnet is not retried.
     fn withholding_subnet(&self, replica: &Replica<A>) -> Option<u64> {
         let source = &self.get(replica.first_source?)?.node;
         let may_retry = self.network == NetworkKind::Open
@@ -525,25 +538,28 @@ impl<A: Address> Replicas<A> {
         source.subnet().filter(|_| may_retry)
     }
 
-    /// What a node that waits for the record is sent next. If nothing is in flight, it is not
-    /// [`Next::Wait`].
+    /// Decides what to send next to a node that is waiting for the record. Never returns
+    /// [`Next::Wait`] unless a request is in flight, so the write cannot get stuck.
     pub(crate) fn next_for(&self, node: NodeId) -> Next {
         let recipient = self.get(node);
         let sent = recipient.map_or(Sent::Nothing, |replica| replica.sent);
         let withholding = recipient.and_then(|replica| self.withholding_subnet(replica));
+        // Send the record itself if it is never offered, or if the node failed to fetch it and gets
+        // no second attempt.
         if !self.is_offered || sent == Sent::Holders && withholding.is_none() {
             return Next::Store;
         }
 
-        // The nodes of a slow subnet still fetch from each other, as they may be the whole network.
+        // Avoid sources that withheld the value or are slow. Nodes in a slow subnet still fetch
+        // from each other, because that subnet may be the whole network.
         let is_slow = |replica: &Replica<A>| self.is_slow_source(&replica.node);
         let is_usable = |source: &Replica<A>| {
             let withholds = withholding.is_some() && source.node.subnet() == withholding;
             !withholds && (!is_slow(source) || recipient.is_some_and(is_slow))
         };
 
-        // A TTL extension names any holders, as one of them may have been sent the value a moment
-        // ago.
+        // Only a node that received the value in a STORE will forward it. A TTL extension sends no
+        // STOREs, so it names any holder, in case that holder received the value recently.
         let is_source = |replica: &&Replica<A>| {
             !replica.has_failed
                 && replica.is_stored()
@@ -552,11 +568,13 @@ impl<A: Address> Replicas<A> {
         };
         let sources = self.replicas.iter().filter(is_source);
         let mut sources: Vec<NodeId> = sources.map(|replica| replica.node.id).collect();
+
         if !sources.is_empty() {
             let fetching =
                 self.competing_fetches(recipient.and_then(|replica| replica.node.subnet()));
             if fetching >= FETCHES_PER_SOURCE * sources.len() {
-                // A source with a slow uplink gets help from another one.
+                // All sources are busy. If their fetches are late as well, upload the value to
+                // `node` to create another source.
                 let late = self
                     .in_flight(Sent::Holders)
                     .filter(|replica| replica.is_late);
@@ -565,17 +583,22 @@ impl<A: Address> Replicas<A> {
                     self.has_bytes && are_slow && self.in_flight(Sent::Record).next().is_none();
                 return if adds_source { Next::Store } else { Next::Wait };
             }
-            // A node asks the first holder first. A later source exists because an earlier one was
-            // slow or has failed.
+
+            // The recipient tries the sources in order. List the newest source first, because it
+            // was only added when an earlier source was slow or failed.
             if self.has_bytes {
                 sources.reverse();
             }
             sources.truncate(MAX_OFFER_HOLDERS);
             return Next::Offer(sources);
         }
+
+        // There is no source yet. First find out whether the node needs the value at all.
         if sent == Sent::Nothing {
             return Next::Offer(Vec::new());
         }
+
+        // The node needs the value. Wait if a request in flight may still produce a source.
         let awaits_source = if self.has_bytes {
             self.in_flight(Sent::Record).any(is_usable)
         } else {
@@ -588,7 +611,7 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// The message of [`next_for`](Self::next_for) was sent.
+    /// Records that the message chosen by [`next_for`](Self::next_for) was sent.
     pub(crate) fn on_sent(&mut self, node: NodeId, next: &Next) {
         let sent = match next {
             Next::Wait => return,
@@ -596,6 +619,7 @@ impl<A: Address> Replicas<A> {
             Next::Offer(holders) if holders.is_empty() => Sent::Key,
             Next::Offer(_) => Sent::Holders,
         };
+
         if let Some(replica) = self.get_mut(node) {
             replica.first_source = match next {
                 Next::Offer(holders) if replica.sent != Sent::Holders => holders.first().copied(),
@@ -610,14 +634,17 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// A node has answered. False if it wants the value that it was offered.
+    /// Records a node's verdict and returns whether it is final. It is not final if the node asks
+    /// for a value that it was only offered.
     pub(crate) fn on_verdict(&mut self, node: NodeId, verdict: Verdict) -> bool {
         let Some(replica) = self.get_mut(node) else {
             return true;
         };
+
         replica.is_in_flight = false;
         replica.is_overdue = false;
         replica.has_answered = true;
+
         if verdict == Verdict::Wanted && replica.sent != Sent::Record {
             return false;
         }
@@ -625,10 +652,12 @@ impl<A: Address> Replicas<A> {
         true
     }
 
-    /// Gives up a node that could not fetch the value, if another node of its subnet gets the bytes.
-    /// Returns whether it did. Each id of a subnet could otherwise take the uplink for one more
-    /// transfer. This applies only where subnets vote, so that the node has no vote of its own, and
-    /// only if the other subnets can meet an explicit quorum.
+    /// Gives up on a node that could not fetch the value, if another node in its subnet has been or
+    /// will be sent the bytes. Returns whether it gave up.
+    ///
+    /// Without this rule, every id in a hostile subnet could force another upload. The rule applies
+    /// only if quorums count subnets, so that no vote is lost, and only if the other subnets can
+    /// meet an explicit `quorum`.
     pub(crate) fn decline_resend(&mut self, node: &Contact<A>, quorum: Option<usize>) -> bool {
         let could_not_fetch = |id| {
             self.is_waiting(id)
@@ -674,7 +703,7 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// A node has failed. Returns whether it had not answered a message about the record.
+    /// Marks a node as failed. Returns whether a request about the record was in flight to it.
     pub(crate) fn on_failure(&mut self, node: NodeId) -> bool {
         let Some(replica) = self.get_mut(node) else {
             return false;
@@ -685,8 +714,10 @@ impl<A: Address> Replicas<A> {
     }
 }
 
-/// Whether a record that is to become a lease must not be sent before. A pair ends the lease of
-/// its previous writer, so its key would have no writer if this node crashed or had no space.
+/// Whether a record has to be leased locally before it is sent to peers.
+///
+/// Storing a key-value pair ends the lease of the previous writer. If this node sent the pair first
+/// and then crashed or ran out of space, no node would republish the key.
 pub(crate) fn needs_lease_first(record: &Record) -> bool {
     record.kind() == Kind::KeyValue && !record.is_tombstone()
 }

@@ -1,11 +1,13 @@
 //! The storing nodes in a cluster, including those that do not answer now.
 //!
-//! A routing table drops a machine seconds after it fails. If writes then wanted fewer replicas,
-//! the last machine of three would acknowledge a single replica. So a node counts until it has
-//! left, the operator names it as gone, or a new storing node has joined at its address.
+//! The routing table drops a node seconds after it fails. If quorums shrank with the table, the
+//! last surviving node of three would acknowledge writes with a single replica. A node therefore
+//! stays on this list until it leaves, the operator removes it, or a new storing node joins at its
+//! address.
 //!
-//! A node has not met the machines that have been down since it was set up. So each entry also
-//! has the number of machines that its peer has reported, which outlasts a partition and a restart.
+//! The list lacks any node that has been down ever since the local node was set up. To account for
+//! those nodes, each entry also records how many storing nodes that peer has *reported*. Reports
+//! are kept across partitions and restarts.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -13,11 +15,11 @@ use alloc::vec::Vec;
 
 use crate::{Address, Contact, Duration, Instant, NodeId, Now, UnixTime};
 
-/// Most storing nodes that are remembered; the one that answered longest ago is dropped first.
-/// Beyond k, their number has no effect.
+/// The maximum number of storing nodes that a node remembers. When the list is full, the least
+/// recently seen node is dropped. The exact count only matters up to k.
 pub const MAX_STORING_NODES: usize = 2 * crate::protocol::message::MAX_CLOSER;
 
-/// For this time after a change of the list, a peer may not have learnt of the change yet.
+/// How long peers may take to learn of a change to the list.
 const CHANGE_DELAY: Duration = Duration::from_secs(60);
 
 /// A machine of a cluster that stores records for others.
@@ -40,11 +42,12 @@ pub(crate) struct StoringNodes<A> {
     changing_until: Instant,
     /// Allocated for the first removal.
     removals: Option<Box<Removals>>,
-    /// Whether a node at the address of another node says nothing about that other node.
+    /// Whether several nodes can share an address. If not, a new node replaces the node that was
+    /// listed at its address.
     pub(crate) share_addresses: bool,
 }
 
-/// The removals of which peers may not know.
+/// Removals that peers may not know about yet.
 #[derive(Debug, Default)]
 struct Removals {
     /// The number of nodes that were removed lately. A peer may count them until `until`.
@@ -52,7 +55,7 @@ struct Removals {
     until: Instant,
     /// The latest [`MAX_STORING_NODES`] nodes that are gone for good, the oldest first.
     departed: VecDeque<NodeId>,
-    /// The listed peers that have got `departed` within the [`CHANGE_DELAY`], and the times.
+    /// The peers that were sent `departed` within the last [`CHANGE_DELAY`], and when.
     notified: Vec<(NodeId, Instant)>,
 }
 
@@ -99,7 +102,8 @@ impl<A: Address> StoringNodes<A> {
         self.nodes.len() + self.count_removed(now)
     }
 
-    /// Older removals do not count, or each would hide a node that only a peer has met.
+    /// The number of nodes removed so recently that peers may still count them. Older removals are
+    /// left out, because each would cancel out a node that only a peer has met.
     pub(crate) fn count_removed(&self, now: Instant) -> usize {
         let removals = self
             .removals
@@ -108,12 +112,14 @@ impl<A: Address> StoringNodes<A> {
         removals.map_or(0, |removals| removals.recent)
     }
 
-    /// Remembers that a node is gone for good, for the peers that are down now.
+    /// Remembers that a node has left permanently, so that peers that are down now can be notified
+    /// later.
     pub(crate) fn on_departed(&mut self, id: NodeId) {
         let removals = self.removals.get_or_insert_default();
         if removals.departed.contains(&id) {
             return;
         }
+
         if removals.departed.len() == MAX_STORING_NODES {
             removals.departed.pop_front();
         }
@@ -121,7 +127,8 @@ impl<A: Address> StoringNodes<A> {
         removals.notified.clear();
     }
 
-    /// The departures that a peer may have missed. Empty if it has got them lately.
+    /// Returns the departures to send to `peer`, and marks the peer as notified. The list is empty
+    /// if the peer was notified recently.
     pub(crate) fn take_departures_for(&mut self, peer: NodeId, now: Instant) -> Vec<NodeId> {
         let Some(Removals {
             departed, notified, ..
@@ -129,15 +136,18 @@ impl<A: Address> StoringNodes<A> {
         else {
             return Vec::new();
         };
+
         notified.retain(|&(_, time)| now.since(time) < CHANGE_DELAY);
         if notified.len() == MAX_STORING_NODES || notified.iter().any(|&(id, _)| id == peer) {
             return Vec::new();
         }
+
         notified.push((peer, now));
         departed.iter().copied().collect()
     }
 
-    /// Takes the report of a peer, which also limits the outdated reports of other peers.
+    /// Records the count that `peer` reported. Higher reports from other peers are lowered to
+    /// `count` if `is_outdated` selects them.
     pub(crate) fn set_report(
         &mut self,
         peer: NodeId,
@@ -151,8 +161,8 @@ impl<A: Address> StoringNodes<A> {
         }
     }
 
-    /// A peer has answered. `is_storing` says whether its response shows that it stores records.
-    /// Returns whether the list of contacts has changed.
+    /// Updates the list after a response from a peer. `is_storing` says whether the response shows
+    /// that the peer stores records. Returns whether a node was added or has moved.
     pub(crate) fn on_response(&mut self, from: &Contact<A>, is_storing: bool, now: Now) -> bool {
         if let Some(known) = self
             .nodes
@@ -169,12 +179,15 @@ impl<A: Address> StoringNodes<A> {
             if let Some(removals) = &mut self.removals {
                 removals.departed.retain(|&id| id != from.id);
             }
-            // Only a new node replaces another node. Known nodes may swap their addresses.
+
+            // A new node replaces the node that was listed at its address. This does not apply to
+            // known nodes, which may just have swapped addresses.
             if !self.share_addresses {
                 self.remove(now.monotonic, |node| {
                     node.contact.address.overlaps(&from.address)
                 });
             }
+
             self.nodes
                 .sort_by_key(|node| core::cmp::Reverse(node.last_seen));
             self.nodes.truncate(MAX_STORING_NODES - 1);
@@ -204,12 +217,14 @@ impl<A: Address> StoringNodes<A> {
         if removed == 0 {
             return false;
         }
+
         let recent = self.count_removed(now) + removed;
         self.changing_until = now + CHANGE_DELAY;
         let removals = self.removals.get_or_insert_default();
         removals.recent = recent;
         removals.until = self.changing_until;
 
+        // Subtract the removed nodes from the reports too, or they would count as unmet nodes.
         let removed = u8::try_from(removed).unwrap_or(u8::MAX);
         for node in self.nodes.iter_mut().filter(|node| node.reported > 0) {
             // A peer counts at least itself.

@@ -1,10 +1,11 @@
 //! Comparison of two stores by prefixes of the key space (range-based set reconciliation, Meyer
 //! 2023).
 //!
-//! A [`Prefix`] covers all keys that begin with some bits. Two nodes compare a [`Fingerprint`] of
-//! what each holds there. Equal fingerprints mean equal records, at a cost of 36 bytes however many
-//! there are. Where fingerprints differ, the prefix is split into sixteen longer ones, down to
-//! prefixes with so few records that their marks are listed.
+//! A [`Prefix`] covers all keys that begin with the same bits. Two nodes compare a [`Fingerprint`]
+//! of the records that each holds under a prefix. Equal fingerprints mean equal records, and a
+//! fingerprint takes 36 bytes regardless of the number of records. If the fingerprints differ, the
+//! prefix is split into 16 longer prefixes, called its *parts*. This repeats until a part has few
+//! enough records to list them individually, by their marks.
 //!
 //! A *mark* names one version of one record: the first 96 bits of the hash of its bytes
 //! ([`RawRecord::mark`](crate::record::RawRecord::mark)). Immutable records that differ in their
@@ -44,31 +45,33 @@ use crate::crypto::{Domain, hash};
 use crate::record::{MARK_BYTES, MARK_MASK, Record, ReplicaClass};
 use crate::{Duration, Key};
 
-/// Bits by which a prefix is longer than the one of which it is a [part](Prefix::parts).
+/// The number of bits that a [part](Prefix::parts) adds to its parent prefix.
 pub const PART_BITS: u8 = 4;
 
 /// Parts into which a prefix is split.
 pub const PARTS: usize = 1 << PART_BITS;
 
-/// The longest prefix in bits. Records under keys with the same 64 bits are compared together;
-/// mostly they have one key.
+/// The maximum length of a prefix in bits. Records whose keys share their first 64 bits are always
+/// compared together; usually they have the same key.
 pub const MAX_PREFIX_BITS: u8 = 64;
 
-/// The most prefixes in one COMPARE: more than a node is responsible for.
+/// The maximum number of prefixes in one COMPARE, which is more than a node is responsible for.
 pub const MAX_COMPARED: usize = 64;
 
-/// The marks of up to 64 records are listed: 768 bytes, where sixteen fingerprints take 528 and a
-/// further request.
+/// A prefix with up to this many records is listed instead of split, provided that its marks still
+/// fit in the response. 64 marks take 768 bytes, whereas splitting costs 528 bytes of fingerprints
+/// and another request.
 pub const LISTED: usize = 64;
 
-/// The most marks listed for one prefix: twice the subkeys that a store keeps for one key by
-/// default.
+/// The maximum number of marks listed for one prefix. This is twice the number of subkeys that a
+/// store keeps per key by default.
 pub const MAX_LISTED: usize = 512;
 
-/// The most marks in one response, 24 KiB; further parts are answered with their fingerprints.
+/// The maximum number of marks in one response (24 KiB). Segments whose marks no longer fit are
+/// answered with fingerprints.
 pub const MAX_MARKS: usize = 2048;
 
-/// Records whose marks are hashed at a time in a [`Fingerprint`]; a larger set is split in two.
+/// The maximum number of records in a leaf of a [`Fingerprint`]'s Merkle tree.
 pub const LEAF: usize = 32;
 
 /// The TTL with which the chunks of an object are uploaded: 1 h. They are extended once the
@@ -98,8 +101,8 @@ pub const fn is_same_record(a: u128, b: u128) -> bool {
     listed_mark(a, false) == listed_mark(b, false)
 }
 
-/// Whether a node that lists `held` gains nothing by fetching `wanted`: the record is the same, and
-/// `held` is lasting or `wanted` is expiring.
+/// Whether a node that lists `held` gains nothing by fetching `wanted`. This is true if both marks
+/// name the same record, unless `held` is expiring and `wanted` is not.
 #[must_use]
 pub const fn covers(held: u128, wanted: u128) -> bool {
     is_same_record(held, wanted) && (held & EXPIRING == 0 || wanted & EXPIRING != 0)
@@ -214,8 +217,8 @@ impl Prefix {
     }
 }
 
-/// The records under a prefix with the same number of replicas, on which the responsible nodes
-/// depend.
+/// The records of one replica class under a prefix. Classes are compared separately, because the
+/// replication factor determines which nodes are responsible for a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Segment {
@@ -357,6 +360,7 @@ impl Fingerprint {
         for (bytes, position) in marks.iter_mut().zip(positions) {
             bytes.copy_from_slice(&position.mark().to_be_bytes()[..MARK_BYTES]);
         }
+
         let count = positions.len() as u32;
         let marks = marks.as_flattened();
         let hash = match positions.len() {
@@ -372,8 +376,9 @@ impl Fingerprint {
         Self { count, hash }
     }
 
-    /// The fingerprint of more than [`LEAF`] records, from those of the records with a 0 and with a
-    /// 1 at the first bit in which they differ.
+    /// Computes an inner node of the Merkle tree, for a set of more than [`LEAF`] records. `zeros`
+    /// and `ones` are the fingerprints of the two subsets, split at the first bit in which the
+    /// positions differ.
     #[must_use]
     pub fn inner(zeros: Self, ones: Self) -> Self {
         let count = zeros.count.saturating_add(ones.count);
@@ -391,15 +396,15 @@ impl Fingerprint {
 pub enum Difference {
     /// Both hold the same records.
     Same,
-    /// It holds too many records to list them: their fingerprints in each of the sixteen
+    /// The responder holds too many records to list, so it sends a fingerprint for each of the 16
     /// [`parts`](Prefix::parts).
     Parts(Box<[Fingerprint; PARTS]>),
-    /// It holds the records with these marks, ascending, at most [`MAX_LISTED`].
+    /// The marks of the responder's records in ascending order, up to [`MAX_LISTED`].
     Listed(
         #[cfg_attr(feature = "serde", serde(with = "crate::protocol::serde_bytes::marks"))]
         Vec<u128>,
     ),
-    /// It does not know the kind of these records, and holds none.
+    /// The responder does not support this kind of record, so it holds none.
     UnknownKind,
 }
 

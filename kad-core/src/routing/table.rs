@@ -204,8 +204,8 @@ impl<A: Address> RoutingTable<A> {
             || self.would_accept_surplus(index, contact))
     }
 
-    /// A contact has answered at this address, which replaces the known one unless the limit of its
-    /// subnet is reached.
+    /// Inserts or refreshes a contact that has answered a request. A new address replaces the known
+    /// address, unless that would exceed the limit for its subnet.
     pub fn on_response(
         &mut self,
         now: Instant,
@@ -217,8 +217,9 @@ impl<A: Address> RoutingTable<A> {
         };
         let bucket = self.live.bucket(index);
         let position = self.live.position(index, contact.id);
-        // A new address is checked too. Otherwise contacts could enter from many subnets and then
-        // move to one.
+
+        // Subnet limits apply to address changes as well as to new contacts. Otherwise an
+        // attacker's contacts could enter from many subnets and then all move to one subnet.
         if position.is_none_or(|position| bucket[position].contact.address != contact.address)
             && !self.is_within_subnet_limits(index, contact)
         {
@@ -227,12 +228,16 @@ impl<A: Address> RoutingTable<A> {
             }
             return self.insert_surplus(index, TableEntry::new(now, contact, rtt));
         }
+
+        // Buckets are ordered from least to most recently seen, so a known contact moves to the
+        // end.
         if let Some(position) = position {
             let bucket = self.live.bucket_mut(index);
             bucket[position].on_response(now, contact, rtt);
             bucket[position..].rotate_left(1);
             return InsertResult::Updated;
         }
+
         self.remove_surplus(index, contact.id);
         let entry = match self.replacements.remove(index, contact.id) {
             Some(mut entry) => {
@@ -241,9 +246,14 @@ impl<A: Address> RoutingTable<A> {
             }
             None => TableEntry::new(now, contact, rtt),
         };
+
         if self.has_capacity(index) {
             return self.push(index, entry);
         }
+
+        // The bucket is full. The contact can still enter if it is one of this node's closest
+        // neighbours, covers an empty part of the bucket's range, or is faster than an existing
+        // contact.
         if self.is_neighbour(index, contact.id) {
             if let Some(position) = self.replaced_by_neighbour(index, contact.id) {
                 return self.replace(index, position, entry, ReplaceReason::Closer);
@@ -258,6 +268,9 @@ impl<A: Address> RoutingTable<A> {
         if let Some(position) = self.replaced_by_faster(index, &entry) {
             return self.replace(index, position, entry, ReplaceReason::Faster);
         }
+
+        // Otherwise it waits in the replacement cache, and the caller may ping the least recently
+        // seen contact (Kademlia paper, section 4.1).
         self.add_replacement(index, entry);
         let oldest = self.live.bucket(index).first();
         let probe = oldest

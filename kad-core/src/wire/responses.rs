@@ -124,6 +124,7 @@ pub(super) fn write<A: EncodeAddress>(
     // A record may have expired since it was read from the store.
     let is_live = |record: &Record| record.expiry() > now;
     let mut writer = RecordWriter::new(now);
+
     match response {
         Response::Pong { unix, observed, .. } => {
             body.value(&unix.as_secs())?;
@@ -146,6 +147,7 @@ pub(super) fn write<A: EncodeAddress>(
                 }
                 Found::Digest { version, digest } => body.value(&(FOUND_DIGEST, *version, *digest)),
             })?;
+
             body.value(&next.map(Subkey::to_bytes))?;
             contacts::write(body, closer)
         }
@@ -237,7 +239,7 @@ pub(super) fn read<A: EncodeAddress>(
                 unix,
                 observed,
                 version,
-                // The flags of the header replace these two fields.
+                // Placeholders: the real values of these two fields come from the header flags.
                 network_kind: NetworkKind::Open,
                 stores: true,
             })
@@ -265,6 +267,7 @@ pub(super) fn read<A: EncodeAddress>(
                 .elements(count, |body| cx.read_record(body))?
                 .into_iter()
                 .flatten();
+
             let is_requested = |record: &Record| {
                 let mark = record.mark();
                 segment.contains(record) && marks.iter().any(|asked| is_same_record(*asked, mark))
@@ -320,17 +323,21 @@ fn read_values<A: EncodeAddress>(
         1
     };
     let count = body.count("records", max, 1 + MIN_RECORD_BYTES)?;
+
     let mut last = None;
     let found = body.elements(count, |body| match (body.value::<u8>()?, request.want) {
         (FOUND_RECORD, Want::Record | Want::Replica) => {
             let record = match cx.read_record(body)? {
-                // All holders may have the same bad record, which must not hide the other subkeys.
+                // Skip the invalid record instead of failing the response. All holders may have the
+                // same invalid record, and it must not hide the other subkeys.
                 Err(error) if counts_as_absent(error) || request.kind.has_subkeys() => {
                     return Ok(None);
                 }
                 verified => verified.map_err(DecodeError::Record)?,
             };
             check_requested(&record, request)?;
+
+            // Subkeys must be in strictly ascending page order, which also rules out duplicates.
             if record.kind().has_subkeys() {
                 let position = request.page_position(record.subkey());
                 if last.replace(position).is_some_and(|last| position <= last) {
@@ -350,21 +357,24 @@ fn read_values<A: EncodeAddress>(
         _ => Err(DecodeError::UnknownValue("form of record")),
     })?;
     let found = found.into_iter().flatten().collect();
+
     let next = body
         .value::<Option<[u8; ID_BYTES]>>()?
         .map(Subkey::from_bytes);
-    // The next page must not pass the point at which paging began.
+    // Paging wraps around the subkey space. The cursor must advance, and must not pass the point at
+    // which paging began.
     if let Some(next) = next
         && (request.after == Some(next)
             || last.is_some_and(|last| request.page_position(next) < last))
     {
         return Err(DecodeError::WrongPage);
     }
+
     let closer = contacts::read(cx.codec, body)?;
     Ok(Response::Values {
         found,
         next,
-        // The header has the coverage that the peer has sent.
+        // The coverage that the peer reported is in the header, and is applied later.
         coverage: if cx.has_wrong_clock {
             Coverage::WrongClock
         } else {

@@ -244,11 +244,11 @@ impl PeerSession {
         Ok(Connection::new(state))
     }
 
-    /// Requests a new connection from the peer over the best path, or the first one found within
-    /// `QuicLimits::path_timeout`.
+    /// Asks the peer to accept a new connection over the best path. If there is no path yet, waits
+    /// up to `QuicLimits::path_timeout` for one.
     ///
     /// # Errors
-    /// The refusal of the peer. The connection is removed then.
+    /// Fails if the peer refuses or cannot be reached. A refused connection is removed.
     pub(crate) async fn open(&self, connection: &Connection) -> Result<(), ConnectError> {
         let state = connection.state();
         let protocol = connection.protocol().clone();
@@ -260,8 +260,9 @@ impl PeerSession {
 
         let deadline = self.all.limits.stream_deadline;
         let alive = self.all.tasks.token().ok_or(ConnectError::Closed)?;
-        // Its handshake runs at the same time.
+        // Run the connection's QUIC handshake concurrently with the request below.
         tokio::spawn(state.clone().run(alive, None));
+
         loop {
             let path = tokio::select! {
                 error = state.closed() => return Err(ConnectError::from_end(error)),
@@ -269,21 +270,25 @@ impl PeerSession {
             };
             let answer = tokio::select! {
                 error = state.closed() => return Err(ConnectError::from_end(error)),
-                // Repeated over the better path; the id shows that it is the same connection.
+                // Repeat the request if a better path appears. The peer recognises the duplicate by
+                // its connection id.
                 () = wait_for_other_path(&mut best, &path) => continue,
                 answer = tokio::time::timeout(deadline, accept::ask(&path, &header)) => answer,
             };
+
             let Ok(answer) = answer else {
                 if path.is_suspect() {
-                    // The path is silent. It recovers or ends, or another one is found.
+                    // The timeout may be the fault of the path. Retry until the path recovers,
+                    // closes or is replaced.
                     continue;
                 }
-                // The peer may have accepted it, and has to learn that it is closed.
+                // The peer may have accepted the connection, so it has to be notified of the close.
                 self.close_connection(state, ConnectionError::LocallyClosed);
                 return Err(ConnectError::Unreachable {
                     reason: "the peer did not answer the request for a connection".to_owned(),
                 });
             };
+
             let error = match answer {
                 Ok(Some(Answer::Accepted)) => {
                     state.is_accepted.store(true, Relaxed);
@@ -307,12 +312,14 @@ impl PeerSession {
                     ConnectError::Busy
                 }
                 Err(error) if duplicate::is_refusal(&error) => ConnectError::DuplicateKey,
+                // The path was lost. Retry over the next path.
                 Err(_) => {
                     self.wake();
                     wait_for_other_path(&mut best, &path).await;
                     continue;
                 }
             };
+
             self.close_connection(state, ConnectionError::LocallyClosed);
             return Err(error);
         }

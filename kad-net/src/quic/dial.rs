@@ -216,8 +216,8 @@ pub(crate) async fn race<T: Copy, C, E, F: Future<Output = Result<C, E>>>(
     }
 }
 
-/// One handshake, without a timeout. Fails if the peer is not the expected one, is this node, or is
-/// not admitted.
+/// Performs one handshake, without a timeout. Fails if the peer is not the `expected` node, is this
+/// node itself, or is not admitted.
 pub(crate) async fn handshake(
     state: &TransportState,
     endpoint: Option<Endpoint>,
@@ -238,7 +238,9 @@ pub(crate) async fn handshake(
             .gate
             .check_bans(state.peer_address(peer, socket))?;
     }
-    // Before the first packet, so that the answer does not count as unsolicited.
+
+    // Register the destination before the first packet is sent, so that the reply is not mistaken
+    // for unsolicited traffic.
     state.extension.contacting(socket.ip());
     let connecting = endpoint
         .connect_with(config.clone(), socket, tls::SERVER_NAME)
@@ -248,11 +250,13 @@ pub(crate) async fn handshake(
         })?;
     drop(endpoint);
     let connection = connecting.await.map_err(|e| QuicError::from_dial(&e))?;
+
     let Some(found) = tls::peer_id(&connection) else {
         connection.close(code::WRONG_IDENTITY, b"");
         return Err(QuicError::OtherNetwork);
     };
     let error = match expected {
+        // The peer has this node's key. It is either this node or a second process using the key.
         _ if found == state.local => {
             state.duplicates.check(&connection);
             QuicError::SelfDial
@@ -268,6 +272,7 @@ pub(crate) async fn handshake(
             return Ok((connection, found));
         }
     };
+
     connection.close(code::WRONG_IDENTITY, b"");
     state.counters.wrong_identity.fetch_add(1, Relaxed);
     Err(error)

@@ -83,13 +83,16 @@ pub(super) async fn request_with_progress(
     let uplink = &state.setup.uplink;
     let connection = &pooled.connection;
     let size = frame.len();
+
     if let Some(limit) = limit_for(&state.setup.max_upload, size) {
         progress(false);
         report_while(limit.pay(&pooled.upload_turn, size), || progress(false)).await;
         progress(true);
     }
-    // The stream is opened only when the frame may be sent, as the peer waits a limited time for a
-    // request once a later stream is open (RFC 9000, section 3.2).
+
+    // Open the stream only once the frame may be sent. Using a later stream implicitly opens this
+    // stream at the peer (RFC 9000, section 3.2), which then waits only a limited time for the
+    // request.
     let (permit, opened) = if uplink.is_paced(connection, size) {
         progress(false);
         let recipient = Recipient::at(pooled.address.ip());
@@ -98,8 +101,9 @@ pub(super) async fn request_with_progress(
             .await;
         match connection.open_bi().now_or_never() {
             Some(opened) => (Some(permit), opened),
-            // The peer's stream limit paces this frame, and must not block the frames of other
-            // peers.
+            // The peer's stream limit is reached. Release the permit while waiting for a stream, so
+            // that frames to other peers are not blocked. The stream limit paces this frame
+            // instead.
             None => {
                 drop(permit);
                 let opened = timeout(MIN_SLOW_TIMEOUT, connection.open_bi()).await;
@@ -111,6 +115,8 @@ pub(super) async fn request_with_progress(
         (None, connection.open_bi().await)
     };
     let (send, mut recv) = opened.map_err(|e| RequestError::from_connection(&e, true))?;
+
+    // Until `is_finished` is set, dropping this guard resets the stream.
     let mut started = Instant::now();
     let mut request = CancelOnDrop {
         state,
@@ -121,6 +127,7 @@ pub(super) async fn request_with_progress(
     if size > LARGE_FRAME {
         request.sender.yield_to_small_frames();
     }
+
     let header = Bytes::copy_from_slice(&[kind]);
     let sent = match permit {
         Some(permit) => {
@@ -130,6 +137,7 @@ pub(super) async fn request_with_progress(
                 .await
                 .map(|()| {
                     progress(true);
+                    // Keep the time spent on the paced upload out of the round-trip time.
                     started = Instant::now();
                 })
         }
@@ -137,7 +145,8 @@ pub(super) async fn request_with_progress(
     };
     match sent {
         Ok(()) => {}
-        // The peer is alive, but the request should go to another one.
+        // The peer is alive but too slow. Report it as busy, so that the request goes to another
+        // peer.
         Err(SendError::Slow) => return Err(QuicError::Busy.into()),
         Err(SendError::Write(error)) => {
             request.is_finished = true;
@@ -151,6 +160,7 @@ pub(super) async fn request_with_progress(
         }
     }
     state.counters.bytes_sent.fetch_add(size as u64, Relaxed);
+
     let mut answer = Vec::new();
     let read = read_frame(&mut recv, &mut answer, MAX_FRAME, progress).await;
     request.is_finished = true;
@@ -161,16 +171,21 @@ pub(super) async fn request_with_progress(
         }
         ReadFrameError::Stream(ReadError::Reset(code)) => QuicError::from_code(code).into(),
         ReadFrameError::Stream(ReadError::ConnectionLost(e)) => {
+            // The request may be retried only if no part of the answer has arrived.
             RequestError::from_connection(&e, answer.is_empty())
         }
         ReadFrameError::Stream(e) => QuicError::lost(&e).into(),
     })?;
+
     state
         .counters
         .bytes_received
         .fetch_add(answer.len() as u64, Relaxed);
     state.on_frame(pooled, size.max(answer.len()));
     let elapsed = started.elapsed();
+
+    // The size of the answer is only known now, so the download limit is enforced after the fact,
+    // by delaying the result.
     if let Some(limit) = limit_for(&state.setup.max_download, answer.len()) {
         report_while(limit.pay(&pooled.download_turn, answer.len()), || {
             progress(true);

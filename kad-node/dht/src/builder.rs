@@ -195,15 +195,17 @@ impl Builder {
         self
     }
 
-    /// Whether the peers are trusted with the whole store or get quotas, whether an absent node
-    /// counts against a write, and whether pairs are [permanent](crate::Retention). A data directory
-    /// records the kind at the first start, and only this setting changes it.
+    /// Sets the kind of network. The kind determines whether peers can use the whole store or get
+    /// quotas, whether an unreachable node still counts as a holder when a write's quorum is
+    /// calculated, and whether key-value pairs can be [permanent](crate::Retention). It is saved in
+    /// the data directory on the first start, and after that only this setting changes it.
     ///
-    /// Default: [`NetworkKind::Cluster`] in a closed network. [`NetworkKind::Private`] if the
-    /// network has a name, a bootstrap node or a listening address, and all its addresses are
-    /// private. A wildcard address counts as the addresses of the machine. Otherwise, and with
-    /// [`spawn_with`](Self::spawn_with), [`NetworkKind::Open`]. A node that never stores for
-    /// others then takes the kind of the first bootstrap node that answers.
+    /// A closed network defaults to [`NetworkKind::Cluster`]. Other networks default to
+    /// [`NetworkKind::Private`] if you set a network name, a bootstrap node or a listening address,
+    /// and all the addresses are private. A wildcard address stands for the machine's own
+    /// addresses. In all other cases, and with [`spawn_with`](Self::spawn_with), the default is
+    /// [`NetworkKind::Open`], but a node that never stores records for others adopts the kind of
+    /// the first bootstrap node that answers.
     #[must_use]
     pub fn network_kind(mut self, kind: NetworkKind) -> Self {
         self.network_kind = Some(kind);

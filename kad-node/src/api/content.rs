@@ -127,13 +127,14 @@ pub(super) fn is_unmodified(headers: &HeaderMap, etag: &str) -> bool {
 }
 
 impl Content {
-    /// The response to GET or HEAD, without its media type. The headers are sent once the first
-    /// bytes are verified, and always have the length, so that clients notice a later failure.
+    /// Builds the response to GET or HEAD, except for its media type. The headers always include
+    /// the length, so that clients notice if the body is cut short.
     pub(super) async fn respond(self, request: &Parts, turn: Turn) -> Result<Response, Problem> {
         let size = self
             .entry
             .as_ref()
             .map_or_else(|| self.file.size(), |entry| entry.size);
+
         // An entity tag is compared only among the responses of one URL, so it needs no path.
         let etag = format!("\"{}\"", self.file.key());
         let mut response = Response::builder()
@@ -149,6 +150,7 @@ impl Content {
             let time = UNIX_EPOCH + Duration::from_secs(modified.into());
             response = response.header(LAST_MODIFIED, httpdate::fmt_http_date(time));
         }
+
         let mut body = Body::empty();
         if is_unmodified(&request.headers, &etag) {
             response = response.status(StatusCode::NOT_MODIFIED);
@@ -167,14 +169,18 @@ impl Content {
                     .status(StatusCode::PARTIAL_CONTENT)
                     .header(CONTENT_RANGE, part);
             }
+
             let range = range.unwrap_or(0..size);
             response = response.header(CONTENT_LENGTH, range.end - range.start);
             if request.method != Method::HEAD {
+                // Fetch and verify the first piece before sending the headers, while a failure can
+                // still be reported with an error status.
                 let mut pieces = self.read(range).fuse();
                 let first = pieces.try_next().await?;
                 body = turn.into_body(stream::iter(first.map(Ok)).chain(pieces).boxed());
             }
         }
+
         Ok(response.body(body).expect("the headers consist of ASCII"))
     }
 

@@ -175,18 +175,23 @@ impl From<NodeError> for Problem {
                     Some(Reason::Full) => Code::NoSpace,
                     Some(_) => Code::QuorumNotMet,
                 };
+
                 let mut hint = reason.map_or("add nodes", remedy).to_owned();
                 if shortfall.cause.is_some_and(|cause| {
                     cause.reason == Reason::Full && cause.kind == kad_core::Kind::KeyValue
                 }) {
                     hint = format!("{hint}; in a cluster, {TOMBSTONES_REMEDY}");
                 }
-                // The read of a file takes no quorum, as any replica is enough.
+
+                // Suggest a lower `--quorum` only where it would help. File reads have no quorum,
+                // because any one replica is enough.
                 let reads_file = shortfall.is_read
                     && shortfall
                         .cause
                         .is_some_and(|cause| cause.kind == kad_core::Kind::Immutable);
-                // The put of a pair that has reached no peer has not written the local replica either.
+
+                // A key-value put that reached no peer has skipped the local replica too. It
+                // reports no acknowledgements, although a quorum of 1 is attainable.
                 let skips_local = !shortfall.is_read
                     && shortfall.cause.is_some_and(|cause| {
                         cause.kind == kad_core::Kind::KeyValue
@@ -194,7 +199,8 @@ impl From<NodeError> for Problem {
                             && cause.is_unanimous
                     });
                 let attainable = shortfall.received.max(usize::from(skips_local));
-                // The only subnet that answers may be hostile.
+
+                // Do not suggest relying on a single subnet, which may be hostile.
                 let is_one_subnet = shortfall.counts_subnets && attainable == 1;
                 if attainable > 0 && !is_one_subnet && !reads_file && reason != Some(Reason::Clock)
                 {

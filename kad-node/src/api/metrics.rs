@@ -84,7 +84,8 @@ pub(super) async fn respond(State(api): State<Api>) -> Result<impl IntoResponse,
     Ok(([(CONTENT_TYPE, FORMAT)], text))
 }
 
-/// All metrics now. Names that end in `_total` are counters since the start.
+/// Collects the current value of every metric. Names that end in `_total` are counters since the
+/// node started.
 async fn collect(api: &Api) -> Result<Registry, NodeError> {
     let node = &api.node;
     let shared = &api.shared;
@@ -101,6 +102,7 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
     let transport = &stats.transport;
     let storage = &stats.storage;
     let disk = shared.options.data.as_deref().and_then(DiskSpace::of);
+
     let assessed = |figure: fn(&Health) -> u64| health.as_ref().map(|health| figure(health) as f64);
     let flag = |is_set: bool| Some(f64::from(is_set));
     let number = |number: u64| Some(number as f64);
@@ -108,6 +110,7 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
     let clock = core.clock_offset.map(|offset| offset as f64);
     let flush_seconds = Some(storage.flush_micros as f64 / 1e6);
     let refused = core.rejected + transport.requests_refused;
+
     #[rustfmt::skip]
     let metrics = [
         ("kad_healthy", "Whether any one machine may now be lost", assessed(|health| (health.health == HealthState::Healthy).into())),
@@ -158,6 +161,8 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
         ("process_cpu_seconds_total", "User and system CPU time", cpu_seconds()),
         ("process_resident_memory_bytes", "Resident memory", resident_bytes()),
     ];
+
+    // A metric without a value is omitted. The encoder appends `_total` to counters itself.
     let mut registry = Registry::default();
     for (name, help, value) in metrics {
         match (name.strip_suffix("_total"), value) {
@@ -166,6 +171,7 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
             (_, None) => {}
         }
     }
+
     let refusals = Family::<_, Counter>::default();
     for (reason, count) in core.refused.by_name() {
         refusals.get_or_create(&[("reason", reason)]).inc_by(count);
@@ -176,6 +182,7 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
         refusals,
     );
     register_subnets(&mut registry, node.diagnostics().top_subnets().await.into());
+
     let Latencies { requests, queries } = &shared.latencies;
     registry.register(
         "kad_http_request_duration_seconds",

@@ -70,6 +70,7 @@ fn operations() -> Vec<Operation> {
         .parameter("header", "Kad-Size", "The expected bytes of a chunked body, for an early check of space.", None)
         .parameter("header", "Kad-Secret", "Encrypts the file with this secret: 32 random bytes.", Some(KEY))
         .query::<PutFileQuery>().body().json::<StoredFile>(201);
+
     vec![
         op("get /v1/status", "getStatus", "Compare the data with the peers now, and report the state of the node")
             .json::<Status>(200),
@@ -77,12 +78,14 @@ fn operations() -> Vec<Operation> {
             .json::<Health>(200).json::<Health>(503).content(503, "application/problem+json", schema::<Problem>()),
         op("get /v1/alive", "getAlive", "Check that the node runs and its store works, without asking peers")
             .json::<Alive>(200),
+
         op("get /v1/peers", "listPeers", "List the routing table").json::<Peers>(200),
         op("delete /v1/peers/{id}", "forgetPeer", "Stop counting a machine that is gone for good").json::<Forgotten>(200),
         op("get /v1/bans", "listBans", "List the timed bans").json::<Bans>(200),
         op("put /v1/bans/{target}", "ban", "Ban a node or a subnet for a time: close its connections, and replace its replicas")
             .query::<BanQuery>().json::<Ban>(200),
         op("delete /v1/bans/{target}", "unban", "Lift a timed ban").json::<Ban>(200),
+
         op("post /v1/network", "createNetwork", "Create a network of members with a new authority key, and restart as its first member")
             .authority().query::<NewNetworkQuery>().json::<Membership>(200),
         op("put /v1/network", "joinNetwork", "Restart as a member; the body is the join file")
@@ -95,10 +98,12 @@ fn operations() -> Vec<Operation> {
             .authority().query::<RevokeQuery>().json::<Revoked>(200),
         op("post /v1/members/{member}/restorations", "restoreMemberPins", "Pin again what a revoked member had at a given time")
             .authority().query::<RecoverQuery>().json::<Recovered>(200),
+
         op("post /v1/leave", "leave", "Hand all records over to the other nodes, and stop")
             .query::<LeaveQuery>().json::<Left>(200),
         op("get /v1/events", "watchNode", "Events: status (Status), peers (Peers), pin (PinChange), leaving (Leaving)")
             .events(),
+
         upload("post /v1/files", "postFile"),
         upload("put /v1/files", "putFile"),
         op("get /v1/files/{file}", "getFile", "Read a file").download(),
@@ -111,6 +116,7 @@ fn operations() -> Vec<Operation> {
             .secret().json::<Link>(200),
         op("post /v1/dashboard", "openDashboard", "Serve the dashboard on loopback, and make a sign-in code; only on the Unix socket")
             .query::<DashboardQuery>().json::<DashboardAddress>(200),
+
         op("get /v1/pins", "listPins", "List pins").query::<PinsQuery>().json::<Pins>(200),
         op("get /v1/pins/{key}", "getPin", "Show the first pin of a key").json::<Pin>(200),
         op("put /v1/pins/{key}", "addPin", "Pin a stored file").query::<AddPinQuery>().json::<Pin>(200).json::<Pin>(202),
@@ -125,6 +131,7 @@ fn operations() -> Vec<Operation> {
             .query::<SelectionQuery>().events(),
         op("delete /v1/garbage", "collectGarbage", "Delete expired records and the chunks of removed pins from this node now")
             .query::<CollectQuery>().json::<Collected>(200),
+
         op("get /v1/names/{name}", "resolveName", "Show the version that a name points to").json::<NameVersion>(200),
         op("post /v1/names/{name}", "publishName", "Point a name of this node to a pinned file")
             .query::<PublishQuery>().json::<NameVersion>(200),
@@ -134,6 +141,7 @@ fn operations() -> Vec<Operation> {
             .authority().json::<Unpinned>(200),
         op("delete /v1/names/{name}/versions", "pruneName", "Unpin the old versions of a name of this node")
             .query::<PruneQuery>().json::<Pruned>(200),
+
         op("get /v1/kv/{pair}", "getPair", "Read the value of a key; its ETag is its version, and Kad-Writer names its writer")
             .query::<ReadQuery>().bytes(200).cached(),
         op("put /v1/kv/{pair}", "putPair", "Store the body, of up to 64 KiB, under a key; any node may, and the last write wins")
@@ -152,6 +160,7 @@ fn operations() -> Vec<Operation> {
         op("delete /v1/tombstones", "dropTombstones", "Free the space of deleted pairs on all nodes of a cluster")
             .query::<TombstonesQuery>().json::<DroppedTombstones>(200),
         op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem), recovered").resumable(),
+
         op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not republished")
             .query::<QuorumQuery>().body().json::<Written>(200),
         op("get /v1/records/{record}", "getRecord", "Read the value of a signed record; its ETag is its version")
@@ -161,6 +170,7 @@ fn operations() -> Vec<Operation> {
         op("delete /v1/records/{record}", "deleteRecord", "Delete a signed record")
             .query::<QuorumQuery>().conditional().json::<Written>(200),
         op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem), recovered").resumable(),
+
         op("get /v1/providers/{topic}", "listProviders", "List providers").query::<ProvidersQuery>().json::<Providers>(200),
         op("put /v1/providers/{topic}", "provide", "Announce this node, with the body as a payload of up to 1 KiB")
             .query::<WriteQuery>().body().json::<Written>(200),
@@ -168,10 +178,12 @@ fn operations() -> Vec<Operation> {
             .query::<QuorumQuery>().json::<Written>(200),
         op("get /v1/providers/{topic}/watch", "watchProviders", "Events: providers (Providers), problem (Problem), recovered")
             .query::<WatchProvidersQuery>().events(),
+
         op("get /v1/leases", "listLeases", "List the pairs, records and announcements that this node republishes")
             .query::<LeasesQuery>().json::<Leases>(200),
         op("delete /v1/leases/{key}", "endLeases", "Stop republishing the records under a key, which stay until they expire")
             .json::<Leases>(200),
+
         op("get /v1/services", "listServices", "List the services of this node and of all members").json::<Services>(200),
         op("put /v1/services/{service}", "addService", "Add or replace a service of this node")
             .query::<AddServiceQuery>().json::<ChangedService>(200),
@@ -186,6 +198,7 @@ fn operations() -> Vec<Operation> {
             .secret().query::<ListenQuery>().upgrade(),
         op("post /v1/pipes/{listener}", "openPipe", "Turn this connection into a tunnel to a listening node").secret().upgrade(),
         op("get /v1/tunnels/{number}", "watchTunnel", "Events: tunnel (Tunnel), until it has ended").events(),
+
         op("get /v1/lookups/{key}", "lookup", "Look up a key or a node id, and trace the requests").json::<Lookup>(200),
         op("get /metrics", "getMetrics", "Metrics for Prometheus")
             .content(200, "application/openmetrics-text", json!({ "type": "string" })),
@@ -216,11 +229,14 @@ impl Operation {
         let (method, path) = route.split_once(' ').unwrap();
         let responses = json!({ "default": { "$ref": "#/components/responses/Problem" } });
         let fields = json!({ "operationId": id, "summary": summary, "responses": responses });
+
         let key_or_name = format!(
             "^({}|{})$",
             KEY.trim_matches(['^', '$']),
             NAME.trim_matches(['^', '$'])
         );
+
+        // Describe each `{name}` segment of the path as a parameter.
         let names = path
             .split('/')
             .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));

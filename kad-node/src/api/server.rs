@@ -95,19 +95,22 @@ impl<S: Sync> FromRequestParts<S> for Connection {
 
 /// Serves HTTP/1.1 until the future is dropped, which closes all connections except tunnels.
 ///
-/// A client has 8 s for its headers. A listener has up to 2,048 connections, and 3/8 of the process's
-/// limit on open files. At that limit, the oldest idle connection is closed for a new connection.
+/// A client must send its headers within 8 s. A listener accepts up to 2,048 connections, or 3/8 of
+/// the process's open file limit if that is lower. At the limit, the oldest idle connection is
+/// closed to make room.
 pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
     let listener = listener.into();
     let mut tasks = JoinSet::new();
     let limit = connection_limit();
     let mut open: VecDeque<(Connection, AbortHandle, Instant)> = VecDeque::new();
+
     loop {
         let accepted = if open.len() < limit {
             Some(listener.accept().await)
         } else {
             None
         };
+
         while let Some(ended) = tasks.try_join_next() {
             if let Err(error) = ended
                 && error.is_panic()
@@ -116,6 +119,7 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
             }
         }
         open.retain(|(_, task, _)| !task.is_finished());
+
         match accepted {
             Some(Ok(stream)) => {
                 let connection = Connection {
@@ -133,6 +137,9 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
             None if open.len() < limit => continue,
             None => tracing::debug!("a listener has its {limit} HTTP connections"),
         }
+
+        // The limit is reached, or `accept` has failed. Make room by closing the oldest idle
+        // connection, or wait if there is none.
         match open.iter().find(|(connection, _, accepted)| {
             connection.is_idle() && accepted.elapsed() >= MIN_IDLE_AGE
         }) {

@@ -32,6 +32,7 @@ impl Api {
         let options = &self.shared.options;
         let stats = node.diagnostics().stats().await?;
         let reachability = node.diagnostics().reachability().unwrap_or_default();
+
         let mut addresses = addresses(&node.local().address);
         addresses.extend(
             reachability
@@ -41,6 +42,7 @@ impl Api {
         );
         addresses.sort_unstable();
         addresses.dedup();
+
         let ignored = node
             .diagnostics()
             .ignored_addresses()
@@ -49,6 +51,7 @@ impl Api {
                 address: ignored.address.to_string(),
                 returned_by: ignored.returned_by.to_string(),
             });
+
         Ok(Status {
             warnings: [
                 self.warnings(&health, &stats),

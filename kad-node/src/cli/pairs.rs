@@ -180,6 +180,7 @@ fn describe_import(imported: &Imported, is_temporary: bool) -> Output {
             eprint_line(&format!("hint: {hint}"));
         }
     }
+
     let loses_leases = is_temporary && imported.leased > 0;
     if loses_leases {
         warn(

@@ -109,6 +109,7 @@ async fn ping(node: &AppNode, peer: &Peer) -> CommandResult {
         .identify(peer)
         .await
         .map_err(|error| Failure::new(Code::NoAnswer, ErrorChain(&error)).with_hint(hint))?;
+
     let pong = node
         .ping(contact.clone())
         .await
@@ -122,11 +123,13 @@ async fn ping(node: &AppNode, peer: &Peer) -> CommandResult {
             ),
             _ => error.into(),
         })?;
+
     let free = match node.diagnostics().space(contact.clone()).await {
         Ok(space) => Some(space.free),
         Err(NodeError::Query(QueryError::Refused)) => None,
         Err(error) => return Err(error.into()),
     };
+
     let pinged = Pinged {
         contact: Contact::from(&contact),
         version: pong.version,
@@ -140,6 +143,7 @@ async fn ping(node: &AppNode, peer: &Peer) -> CommandResult {
         stores: free > Some(0),
         storage_free_bytes: free,
     };
+
     let mut text = Columns::new();
     text.field("node id", contact.id);
     text.field("address", contact.address);

@@ -67,18 +67,20 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     log_inherited(&start);
     start.settings.apply_membership();
     let settings = &start.settings;
+
     let mut signals = Signals::for_daemon()?;
     args.parent.map(parent::stop_with).transpose()?;
     let hangup = catch_signal(SignalKind::hangup())?;
-    // With this signal caught, a write beyond the limit on file sizes fails instead of ending the
+
+    // Catch SIGXFSZ, so that exceeding the file size limit fails the write instead of killing the
     // process.
     let _too_large = catch_signal(SignalKind::from_raw(libc::SIGXFSZ))?;
     if let Err(error) = raise_file_limit() {
         tracing::warn!(%error, "the limit on open files could not be raised");
     }
 
-    // The listeners come first: a port in use is reported immediately, and commands wait while the
-    // store opens.
+    // Bind the listeners before opening the store. A port conflict is then reported immediately,
+    // and CLI commands can connect and wait while the store opens.
     let data = start.data.as_ref();
     let starting = systemd::StartGuard::new();
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
@@ -91,6 +93,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let spawning = Box::pin(spawn(&args, &start, backend));
     let node = signals.interruptible(spawning).await?;
     drop(starting);
+
     if node.diagnostics().network_kind() == crate::NetworkKind::Open {
         tracing::warn!(
             "the network is open, so any stranger may overwrite or delete key-value pairs; use signed \
@@ -115,15 +118,18 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             _ = signals.recv() => Stop::Signal,
             () = api.left() => Stop::Left,
             () = api.membership_saved() => Stop::Restart,
-            // This node has taken a shared store over, so the other process is about to stop.
+            // Keep running if the store is shared: this node has taken the store over, so the other
+            // process with this key is about to stop.
             () = node.diagnostics().refused_as_duplicate(), if !is_store_shared => Stop::DuplicateKey,
         }
     };
     let stop = wait_for_stop(&node, &mut tasks, stop).await?;
+
     if stop == Stop::DuplicateKey {
         node.shutdown().await?;
         return Err(duplicate_key(&node));
     }
+
     if stop == Stop::Restart {
         tracing::info!("restarting as a member");
         sleep(RESPONSE_DELAY).await;
@@ -132,16 +138,18 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         drop((socket_guard, log));
         return Err(restart());
     }
+
     systemd::report_stopping();
     let has_left = stop == Stop::Left;
     tracing::info!("stopping; a second signal ends the process immediately");
     if has_left {
-        // The socket stays open, because `admin leave` takes its end for the release of the
-        // directory.
+        // Keep the control socket open, because `admin leave` treats its closing as the signal that
+        // the data directory has been released.
         sleep(RESPONSE_DELAY).await;
     } else {
         tasks.shutdown().await;
     }
+
     let last_lines = signals
         .interruptible(shut_down(
             &node,
@@ -151,6 +159,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         ))
         .await?;
     drop(socket_guard);
+
     let printed = timeout(PRINT_TIMEOUT, first_lines.then(|_| print(last_lines))).await;
     if printed.is_err() {
         tracing::warn!("standard output is blocked, so its last lines are lost");
@@ -206,16 +215,19 @@ async fn spawn(
 ) -> Result<AppNode, Failure> {
     let settings = &start.settings;
     let data = start.data.as_ref();
+
     let saved_key = match data {
         Some(data) => saved_settings::read_standalone_key(data)?,
         None => None,
     };
     let is_new_key = saved_key.is_none();
     let standalone_key = saved_key.map_or_else(|| client_key(None), Ok)?;
+
     let mut builder = args.builder(settings)?;
     if !daemon::has_peer_rule() {
         builder = builder.standalone_by_default(standalone_key.clone());
     }
+
     let store = external_store::describe(settings);
     if let Some(backend) = backend {
         builder = builder.store(backend);
@@ -230,18 +242,21 @@ async fn spawn(
     } else if store.is_none() {
         tracing::info!("there is no data directory: identity, records and contacts are not saved");
     }
+
     let node = own_node::spawn(builder)
         .await
         .map_err(|error| match error {
-            // The hints for a `SpawnError` are about the data directory.
+            // The hints for a `SpawnError` refer to the data directory, so they would be misleading
+            // for an external store.
             SpawnError::Store(error) if store.is_some() => Failure::from(error),
             error => error.into(),
         })?;
+
     if let Some(data) = data {
         if let (Some(file), Some(_)) = (&settings.membership, &settings.join) {
             let saved = member::files::save(file, data);
             if let Err(error) = saved {
-                // A node has to start on a full disk.
+                // Only warn, because the node must be able to start on a full disk.
                 tracing::warn!("{error}; give --join again at the next start");
             }
         }

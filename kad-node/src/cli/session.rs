@@ -166,9 +166,11 @@ impl Session {
                 startup_flag: None,
             });
         };
+
         let daemon = Client::Daemon(data.clone());
-        // A node has saved its settings by the time it answers. It can still serve reads if its
-        // store fails.
+
+        // Wait until the node answers, because it has saved its settings by then. A failing store
+        // is not an error here, since the node can still serve reads.
         match daemon.get("/v1/alive").send().await {
             Err(failure) if failure.code() == Some(Code::NotRunning) && data.is_default => {
                 return Err(failure.with_hint("or use a temporary node with --bootstrap HOST:PORT"));
@@ -176,10 +178,12 @@ impl Session {
             Err(failure) if failure.code() != Some(Code::StoreFailed) => return Err(failure),
             _ => {}
         }
+
         if let Some(saved) = SavedSettings::read(&data)? {
             saved.apply_to_command(&mut settings, &data)?;
             settings.network_kind = args.network_kind.or(settings.network_kind);
         }
+
         Ok(Self {
             settings,
             daemon: Some(daemon),
@@ -218,6 +222,7 @@ impl Session {
             daemon,
             ..
         } = self;
+
         if let Some(daemon) = daemon {
             let alive = daemon.get("/v1/alive").json::<Alive>().await.ok();
             if alive
@@ -230,6 +235,8 @@ impl Session {
                             of --sign-with or --identity";
                 return Err(Failure::usage(message).with_hint(hint));
             }
+
+            // Bootstrap from the running node, if it is a server, and from some of its peers.
             let Peers { peers, .. } = daemon.get("/v1/peers").json().await?;
             let server = alive
                 .filter(|alive| alive.mode == Mode::Server)
@@ -249,11 +256,13 @@ impl Session {
                 .collect();
             settings.mainline = false;
             settings.mdns_discovery = false;
+
             if settings.bootstrap.is_empty() {
                 return Err(Failure::new(Code::NoPeers, "the running node has no peers")
                     .with_hint("'kad-node status' says how to get peers"));
             }
         }
+
         Ok(settings)
     }
 

@@ -123,6 +123,7 @@ fn describe(status: &Status) -> String {
     );
     text.fields("problem", &health.problems);
     text.fields("warning", &status.warnings);
+
     text.field(
         "mode",
         format!("{}: {}", format::mode(status.mode), status.mode_reason),
@@ -152,9 +153,11 @@ fn describe(status: &Status) -> String {
             .iter()
             .map(|own| format!("{} of {}", own.member, own.network)),
     );
+
     text.field("node id", &status.id);
     text.field("addresses", status.addresses.join(", "));
     text.fields("relay", &status.relays);
+
     let mut peers = format!(
         "{}, {}",
         status.contacts,
@@ -166,6 +169,7 @@ fn describe(status: &Status) -> String {
             .map(|size| format!(", in a network of about {}", counted(size, "node"))),
     );
     text.field("peers", peers);
+
     text.fields("store", &status.external_store);
     text.field("storage", describe_storage(&status.storage));
     text.fields(
@@ -182,11 +186,13 @@ fn describe(status: &Status) -> String {
             health.left_to_fetch
         ),
     );
+
     let [sent, received] = [status.bytes_sent, status.bytes_received].map(DecimalBytes);
     text.field("traffic", format!("{sent} sent, {received} received"));
     if status.network_kind == NetworkKind::Open {
         text.fields("subnets", describe_subnets(&status.top_subnets));
     }
+
     text.fields(
         "clock",
         status
@@ -201,6 +207,7 @@ fn describe(status: &Status) -> String {
             status.version
         ),
     );
+
     text.to_string()
 }
 

@@ -65,6 +65,7 @@ pub(super) fn atomic(backend: &Tested) {
     );
 }
 
+/// Checks that exactly one of several concurrent commits with the same expected version succeeds.
 pub(super) fn racing(backend: &Tested) {
     for _ in 0..20 {
         let expected = backend.version();
@@ -90,6 +91,7 @@ pub(super) fn racing(backend: &Tested) {
                 }
             }
         };
+
         let results = thread::scope(|scope| {
             contenders
                 .map(|next| scope.spawn(move || commit(next)))
@@ -101,6 +103,8 @@ pub(super) fn racing(backend: &Tested) {
             [backend.version()],
             "exactly one commit succeeds",
         );
+
+        // Keys repeat across rounds, so compare the value, which is unique to this round.
         let has_written = |next: &u64| {
             backend.get(Table::Entries, &[&next.to_be_bytes()]) == [some(&expected.to_be_bytes())]
         };

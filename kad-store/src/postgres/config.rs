@@ -74,6 +74,7 @@ impl PostgresConfig {
     /// If the URL is invalid or contains a password, or if a file cannot be read.
     pub fn from_url(url: &str) -> Result<Self, ConfigError> {
         let (mut client, options) = parse(url)?;
+
         let schema = options.schema.unwrap_or_else(|| "kad".to_owned());
         let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
         if !(1..=MAX_SCHEMA_BYTES).contains(&schema.len()) || !schema.bytes().all(is_allowed) {
@@ -81,6 +82,7 @@ impl PostgresConfig {
                 "schema must have 1 to 63 lowercase letters, digits or underscores",
             ));
         }
+
         let uses_tls = match options.sslmode.as_deref() {
             None => options.sslrootcert.is_some() || !is_local(&client),
             Some("verify-full" | "require") => true,
@@ -95,12 +97,14 @@ impl PostgresConfig {
         } else {
             (SslMode::Disable, RootCertStore::empty())
         };
+
         if let Some(path) = options.password_file {
             let text = fs::read_to_string(path).map_err(unreadable("password_file"))?;
             client.password(text.lines().next().unwrap_or_default());
         } else if let Some(password) = env::var_os("PGPASSWORD") {
             client.password(password.as_encoded_bytes());
         }
+
         if client.get_connect_timeout().is_none() {
             client.connect_timeout(CONNECT_TIMEOUT);
         }
@@ -111,6 +115,7 @@ impl PostgresConfig {
             .keepalives_idle(KEEPALIVE_INTERVAL)
             .keepalives_interval(KEEPALIVE_INTERVAL)
             .keepalives_retries(2);
+
         Ok(Self {
             client,
             tls: connector(roots),

@@ -1,4 +1,8 @@
-//! Decides whether a store has space for a record. An admitted record stays until it expires.
+//! Admission control: decides whether the store has space for a record.
+//!
+//! A record has to fit within the store's size limit, the disk budget and the quota of its sender's
+//! subnet. A record with a subkey also has to fit within the subkey limit of its key. A full store
+//! refuses new records instead of evicting live records.
 
 use kad_core::limits::{Quotas, Source};
 use kad_core::record::{MAX_RECORD, ReplicaClass, Slot};
@@ -7,7 +11,7 @@ use kad_core::{Kind, Subkey, Verdict};
 use super::Store;
 use crate::{Entry, MIN_COUNTED_BYTES, Scan, StoreError};
 
-/// The limit that a record does not fit.
+/// The limit that a record would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Full {
     Store,
@@ -25,8 +29,8 @@ impl Full {
     }
 }
 
-/// Records that are deleted for an admitted subkey: expired records of its key, and at most one
-/// withdrawal.
+/// The records to delete when a subkey is admitted: expired records under the same key, and at most
+/// one unexpired tombstone.
 pub(super) type Obsolete = Vec<(Slot, Entry)>;
 
 impl Store {
@@ -37,19 +41,23 @@ impl Store {
         let quotas = self.totals.quotas();
         let capacity = self.limits.max_bytes - self.limits.reserve();
         let source = self.share_of(source);
+
         let first_record = (MAX_RECORD as u64).min(capacity.saturating_sub(quotas.total()));
         let available = if quotas.admits(source, first_record, capacity) {
             quotas.available(source, capacity).max(first_record)
         } else {
             quotas.available(source, capacity)
         };
+
         let space = available.min(self.disk.data);
         if space < MIN_COUNTED_BYTES { 0 } else { space }
     }
 
-    /// Bytes that are left for records which peers [pass on](Source::passed_on_by). With quotas, the
-    /// last tenth of the store is for direct writes: each honest neighbour would otherwise pass on
-    /// the records of one hostile subnet under a quota of its own.
+    /// The bytes left for records that peers [pass on](Source::passed_on_by) during repairs.
+    ///
+    /// With quotas, the last tenth of the store is reserved for direct writes. A hostile subnet
+    /// could otherwise fill the store indirectly, because each honest neighbour would pass that
+    /// subnet's records on under the neighbour's own quota.
     #[must_use]
     pub fn space_for_repair(&self) -> u64 {
         if !self.limits.has_quotas {
@@ -64,14 +72,16 @@ impl Store {
         self.totals.quotas().iter()
     }
 
-    /// Decides about a new value of unknown size. It counts as the largest record, or as a
-    /// sixteenth of a tiny store.
+    /// Checks whether a new value of unknown size would fit. The value is assumed to have the
+    /// maximum record size, or a sixteenth of the capacity if the store is tiny.
     pub(super) fn admit_large_value(&self, source: Source) -> Result<(), Full> {
         let bytes = (self.limits.max_bytes / 16).clamp(MIN_COUNTED_BYTES, MAX_RECORD as u64);
         self.admit_growth(Kind::Immutable, source, bytes, bytes)
     }
 
-    /// Decides about a record that replaces `before`, the record of its slot, which may have expired.
+    /// Checks whether `new` fits in place of `before`, the slot's current and possibly expired
+    /// entry. The outer error is a storage failure, and the inner error is the limit that was
+    /// reached.
     pub(super) fn admit(
         &mut self,
         slot: &Slot,
@@ -79,8 +89,9 @@ impl Store {
         new: &Entry,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
         let old = before.filter(|before| !before.has_expired(self.totals.now()));
-        // A removal is never refused: a tombstone counts as no more than the record that it
-        // replaces.
+
+        // A deletion is never refused, because a tombstone is charged no more than the record that
+        // it replaces.
         if old.is_some_and(|old| new.deletes(&old)) {
             return Ok(Ok(Vec::new()));
         }
@@ -88,6 +99,9 @@ impl Store {
         if new.replicas == ReplicaClass::Shared {
             return Ok(Ok(Vec::new()));
         }
+
+        // Take the old version out of the totals during the check, so that the slot is not counted
+        // twice. Nothing may return early until it has been put back.
         self.totals.replace(before, None);
         let growth = new
             .counted_bytes()
@@ -111,6 +125,7 @@ impl Store {
             _ => self.admit_growth(slot.kind, new.source, new.counted_bytes(), growth),
         };
         self.totals.replace(None, before);
+
         match admitted {
             Ok(()) if slot.subkey != Subkey::NONE && new.lease_ttl.is_none() => {
                 self.admit_subkey(slot, old, new)
@@ -119,8 +134,8 @@ impl Store {
         }
     }
 
-    /// Decides about a record of `bytes`, which is `growth` larger than its previous version. The
-    /// totals must not include that version.
+    /// Checks whether a record of size `bytes` fits, where `growth` is the increase over its
+    /// previous version. The totals must not include that version.
     fn admit_growth(
         &self,
         kind: Kind,
@@ -130,6 +145,7 @@ impl Store {
     ) -> Result<(), Full> {
         let quotas = self.totals.quotas();
         let source = self.share_of(source);
+        // Only small signed records may use the reserve.
         let (capacity, disk) = if kind != Kind::Immutable && bytes <= MIN_COUNTED_BYTES {
             (self.limits.max_bytes, self.disk.small_signed)
         } else {
@@ -138,6 +154,7 @@ impl Store {
                 self.disk.data,
             )
         };
+
         if !quotas.admits(Source::UNKNOWN, bytes, capacity) {
             Err(Full::Store)
         } else if growth > disk {
@@ -151,9 +168,11 @@ impl Store {
         }
     }
 
-    /// Subnets share the subkeys of a key like the bytes of the store. Withdrawals do not
-    /// count against an announcement: at a full key, the withdrawal that expires first is deleted
-    /// for it.
+    /// Checks the limit on subkeys per key, and returns the records to delete if `new` is admitted.
+    ///
+    /// The subkeys of a key are divided among subnets by the same quota rules as the bytes of the
+    /// store. Tombstones never keep a live record out: if the key is full, the tombstone that
+    /// expires first is evicted.
     fn admit_subkey(
         &self,
         slot: &Slot,
@@ -162,10 +181,14 @@ impl Store {
     ) -> Result<Result<Obsolete, Full>, StoreError> {
         let source = self.share_of(new.source);
         let max = self.limits.max_subkeys;
+
+        // Updating an existing subkey takes no additional slot, so only a quota could prevent it.
         let extended = old.filter(|old| old.is_tombstone == new.is_tombstone);
         if extended.is_some() && source.is_unknown() {
             return Ok(Ok(Vec::new()));
         }
+
+        // Count the key's other subkeys by subnet. Leased records are exempt from the limit.
         let mut quotas = Quotas::default();
         let mut others = Vec::new();
         let mut expired = Vec::new();
@@ -181,6 +204,7 @@ impl Store {
                 _ => {}
             }
         }
+
         for (_, entry) in others
             .iter()
             .filter(|(_, entry)| new.is_tombstone || !entry.is_tombstone)
@@ -194,7 +218,9 @@ impl Store {
         if !is_admitted {
             return Ok(Err(Full::Key));
         }
-        // Expired records wait for `Store::expire`, unless they would make this scan ever longer.
+
+        // Expired records are normally left to `Store::expire`. Delete them here if they pile up,
+        // because they would make the scan above slower and slower.
         let mut obsolete = if expired.len() > max as usize {
             expired
         } else {
@@ -207,7 +233,8 @@ impl Store {
         Ok(Ok(obsolete))
     }
 
-    /// The subnet whose quota applies to a sender.
+    /// The source to use in quota checks. With quotas disabled this is `Source::UNKNOWN`, which has
+    /// no quota.
     const fn share_of(&self, source: Source) -> Source {
         if self.limits.has_quotas {
             source

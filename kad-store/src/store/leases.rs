@@ -1,4 +1,4 @@
-//! The end of a lease, and updates of the rows that are not records.
+//! Ends leases, and updates the `Meta` rows that are stored alongside the records.
 
 use kad_core::UnixTime;
 use kad_core::record::Slot;
@@ -7,7 +7,8 @@ use super::{MAX_BATCH_SLOTS, Store};
 use crate::meta::MetaChanges;
 use crate::{Entry, Meta, StoreError};
 
-/// Rows that may wait for a flush. An update may exceed the limit, but none begins beyond it.
+/// Limit on the rows waiting for a flush. It is checked before each update, so the last update can
+/// exceed it.
 const MAX_BATCH_ROWS: usize = 4 * MAX_BATCH_SLOTS;
 
 impl Store {
@@ -24,6 +25,7 @@ impl Store {
         if self.meta.len() >= MAX_BATCH_ROWS {
             return Err(StoreError::BatchFull);
         }
+
         let mut meta = Meta {
             tables: &self.tables,
             unflushed: &self.meta,
@@ -33,6 +35,7 @@ impl Store {
             changes: MetaChanges::new(),
         };
         let result = update(&mut meta)?;
+
         let changes = meta.changes;
         self.meta_updates += u64::from(!changes.is_empty());
         self.meta.extend(changes);
@@ -68,6 +71,7 @@ impl Store {
             return Ok(());
         };
         self.check_batch([slot], 0)?;
+
         let unleased = Entry {
             lease_ttl: None,
             due: UnixTime::default(),
@@ -88,8 +92,8 @@ impl Store {
         Ok(())
     }
 
-    /// Records that a write without a lease was acknowledged, because the store had the record
-    /// already.
+    /// Marks a stored record as an ordinary replica, after a write without a lease found it already
+    /// present. That write is acknowledged, so the record has to stay even if its lease ends.
     pub(super) fn hold(&mut self, slot: Slot) -> Result<(), StoreError> {
         if let Some(old) = self
             .entry_of(&slot)?

@@ -20,8 +20,8 @@ pub struct Prefetch {
 }
 
 impl Prefetch {
-    /// For [`Store::put`] of these records, which reads the stored records to replace damaged
-    /// replicas.
+    /// The slots that [`Store::put`] reads for these records. Their bodies are included, because a
+    /// put checks the stored replica for damage.
     #[must_use]
     pub fn for_puts(puts: &[StoreEntry], origin: Origin) -> Self {
         let slots = puts
@@ -40,8 +40,8 @@ impl Prefetch {
         }
     }
 
-    /// For [`Store::extend_ttl`], [`Store::reschedule`] and [`Store::stop_republishing`] of these
-    /// immutable values, which read no body.
+    /// The slots that [`Store::extend_ttl`], [`Store::reschedule`] and [`Store::stop_republishing`]
+    /// read for these immutable values. No bodies are needed.
     #[must_use]
     pub fn for_values(keys: impl IntoIterator<Item = Key>) -> Self {
         let entries = keys
@@ -77,6 +77,7 @@ impl Store {
     /// Errors of the backend. Writes work without a prefetch.
     pub fn prefetch(&mut self, wanted: &Prefetch) -> Result<(), StoreError> {
         self.recover()?;
+
         let held = wanted
             .entries
             .iter()
@@ -98,6 +99,7 @@ impl Store {
                 stored.push((*slot, *entry));
             }
         }
+
         let contents = stored.iter().zip(self.tables.bodies(&stored)?);
         let records = contents
             .filter_map(|((slot, _), content)| Some((*slot, content?.raw)))

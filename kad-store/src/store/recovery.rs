@@ -1,5 +1,9 @@
-//! Keeps the state in memory equal to the database: at the start, and after failed, late and lost
-//! commits.
+//! Keeps the in-memory index and totals consistent with the database.
+//!
+//! Both are loaded when the store opens. A commit that returns an error may still have been
+//! applied, so `recover` reads the affected slots back before the next operation. If the database
+//! has *diverged*, by losing commits or applying an abandoned commit late, any slot may differ, and
+//! the index and totals are rebuilt from scratch.
 
 use std::sync::Arc;
 
@@ -79,11 +83,13 @@ impl Store {
     /// Commits changes with the next version.
     pub(super) fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError> {
         self.recover()?;
+
         let committed = self.ownership.commit(changes);
         match committed {
             Ok(()) => self.rows.on_commit(changes),
             Err(_) => self.rows.clear(),
         }
+
         if matches!(committed, Err(StoreError::Conflict)) {
             self.has_diverged = true;
             self.ownership.resolve()?;
@@ -91,8 +97,8 @@ impl Store {
         committed
     }
 
-    /// Reads what the database contains after a failed commit. Does nothing after a successful
-    /// commit.
+    /// Brings the in-memory state in line with the database after a failed commit. Does nothing
+    /// after a successful commit.
     pub(super) fn recover(&mut self) -> Result<(), StoreError> {
         self.has_diverged |= self.ownership.resolve()?;
         if self.has_diverged {
@@ -101,6 +107,7 @@ impl Store {
         if self.uncertain.is_empty() {
             return Ok(());
         }
+
         let slots: Vec<Slot> = self.uncertain.keys().copied().collect();
         let entries = self.tables.entries(&slots)?;
         let mut index = self.shared.index_mut();
@@ -113,13 +120,17 @@ impl Store {
     }
 
     fn rebuild(&mut self) -> Result<(), StoreError> {
-        // Unflushed changes were derived from the old state. Their flush has to fail first.
+        // Unflushed changes were based on the old state, so they must not be committed. Keep
+        // failing until a flush or rollback has dropped them.
         if self.has_changes() {
             return Err(StoreError::Conflict);
         }
-        // After this commit, no earlier commit can take effect.
+
+        // An empty commit changes the version, so that no abandoned commit can still take effect
+        // during or after the reload.
         self.ownership.commit(&[])?;
         self.load()?;
+
         self.uncertain.clear();
         self.prefetched = Default::default();
         self.has_diverged = false;
@@ -132,6 +143,7 @@ impl Store {
         let mut index = Index::default();
         let mut totals = Totals::default();
         totals.set_time(self.totals.now());
+
         for (number, item) in self
             .tables
             .entries_in(&Scan::all(0), usize::MAX)
@@ -144,8 +156,9 @@ impl Store {
                 self.ownership.heartbeat()?;
             }
         }
+
         index.set_clock(self.shared.index_mut().clock());
-        // The old index is freed after the lock is released.
+        // Swap instead of assigning, so that the old index is freed after the lock is released.
         std::mem::swap(&mut *self.shared.index_mut(), &mut index);
         self.totals = totals;
         Ok(())

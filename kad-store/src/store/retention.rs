@@ -23,9 +23,11 @@ impl Store {
         self.has_shared_set
     }
 
-    /// Keeps an immutable value until [`end_retention`](Self::end_retention), whatever its expiry.
-    /// Unlike a leased value, it is never due to be republished. Returns whether the store has the
-    /// value. An expired value whose bytes are not deleted yet returns, even if the store is full.
+    /// Keeps an immutable value until [`end_retention`](Self::end_retention), regardless of its
+    /// expiry. Unlike a leased value, a retained value is not republished.
+    ///
+    /// Returns whether the store has the value. An expired value that has not been deleted yet
+    /// becomes available again, even if the store is full.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -39,8 +41,8 @@ impl Store {
         })
     }
 
-    /// Lets a retained value end at its expiry, which may be in the past. Other values and entries of
-    /// the shared set do not change.
+    /// Stops retaining a value, so that its expiry applies again. The expiry may already have
+    /// passed. Has no effect on entries of the shared set, or on values that are not retained.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -67,9 +69,11 @@ impl Store {
         self.update_value(key, protect).map(drop)
     }
 
-    /// Leaves an immutable value that expires by `latest` out of fingerprints and lists, unless it is
-    /// leased or retained. So repair does not spread it, although readers get it until its expiry.
-    /// The next put, republication or retention lists it again.
+    /// Hides an immutable value from fingerprints and listings, so that repairs do not spread it.
+    /// Readers still get the value until it expires.
+    ///
+    /// This applies only if the value expires by `latest` and is neither leased nor retained. The
+    /// next put, republication or retention lists it again.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -81,8 +85,8 @@ impl Store {
         self.update_value(key, unlist).map(drop)
     }
 
-    /// Lets an immutable value last at least until `expiry`. An expired value whose bytes are not
-    /// deleted yet returns.
+    /// Extends the expiry of an immutable value to at least `expiry`. An expired value that has not
+    /// been deleted yet becomes available again.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -108,7 +112,8 @@ impl Store {
         Ok(())
     }
 
-    /// Returns whether the store has the value.
+    /// Applies `update` to the entry of an immutable value. Returns whether the store has the
+    /// value.
     fn update_value(
         &mut self,
         key: Key,
@@ -118,6 +123,7 @@ impl Store {
         let Some(old) = self.entry_of(&slot)? else {
             return Ok(false);
         };
+
         let new = update(old);
         if new != old {
             self.check_batch([&slot], 0)?;

@@ -85,15 +85,17 @@ impl Scrub {
 }
 
 impl Store {
-    /// Reads the records whose turn has come by the [time](Self::set_time) of the store, and checks
-    /// them against their hashes. Call it when it is [due](Self::next_scrub), at most about once a
-    /// second: a call reads at most 256 records or [`MAX_PAGE_BYTES`].
+    /// Checks the next records against their hashes, at a pace set by the store's
+    /// [time](Self::set_time). Call it when it is [due](Self::next_scrub), but no more than about
+    /// once a second. Each call reads up to 256 records or [`MAX_PAGE_BYTES`].
     ///
     /// # Errors
     /// Errors of the backend. The next call continues after the record that has failed.
     pub fn scrub(&mut self) -> Result<Scrubbed, StoreError> {
         let now = Duration::from_secs(self.totals.now().as_secs());
         let mut scrubbed = Scrubbed::default();
+
+        // Records whose bodies the backend has reported missing are checked first, without pacing.
         while scrubbed.damaged.len() < MAX_STEP_RECORDS
             && let Some(slot) = self.scrub.lost.pop()
         {
@@ -103,16 +105,22 @@ impl Store {
                 scrubbed.damaged.push(slot);
             }
         }
+
+        // A pause that ends more than `MAX_PAUSE` from now is ignored: the clock has gone back.
         let is_paused = now < self.scrub.pause_until && self.scrub.pause_until <= now + MAX_PAUSE;
         if is_paused || !scrubbed.damaged.is_empty() || self.stored_bytes() == 0 {
             return Ok(scrubbed);
         }
-        // The saved time is in the future if the clock was ahead.
+
+        // Each record uses up a part of `SCRUB_PERIOD` in proportion to its size, and `done_until`
+        // is the time used up so far. Cap it at `now`, in case it was saved while the clock was
+        // ahead.
         let mut done_until = self.scrub.done_until.map_or(now, |time| time.min(now));
         for _ in 0..MAX_STEP_RECORDS {
             let Some((slot, entry)) = self.next_to_scrub()? else {
                 break;
             };
+
             let share = entry.counted_bytes() as f64 / self.stored_bytes() as f64;
             let due = done_until + SCRUB_PERIOD.mul_f64(share.min(1.0));
             if due > now {
@@ -121,15 +129,18 @@ impl Store {
                 self.scrub.paused_bytes = self.stored_bytes();
                 break;
             }
+
+            // Advance before reading, so that a read error cannot stall the scrub at this record.
             self.scrub.after = Some(slot);
             match self.tables.record(&slot, &entry)? {
                 Some(_) => done_until = due.max(now.saturating_sub(MAX_BACKLOG)),
-                // The scrub has come round to the first damaged record of this step.
+                // The scrub has wrapped around to the first damaged record that this call found.
                 None if scrubbed.damaged.first() == Some(&slot) => break,
-                // A damaged record takes no time, so that a store that has lost many records finds
-                // them soon.
+                // A damaged record does not advance `done_until`, so that widespread damage is
+                // found quickly.
                 None => scrubbed.damaged.push(slot),
             }
+
             self.scrub.done_until = Some(done_until);
             scrubbed.bytes += entry.length;
             if scrubbed.bytes >= MAX_PAGE_BYTES as u64 {
@@ -137,8 +148,9 @@ impl Store {
             }
         }
         self.scrub.done_until = Some(done_until);
-        // The damaged records come first: removing them is more urgent, and a failed commit would
-        // lose their slots.
+
+        // Save the position only if no damage was found. Removing damaged records is more urgent,
+        // and if the save failed, the caller would never get their slots.
         if scrubbed.damaged.is_empty() {
             self.save_scrub(done_until)?;
         }

@@ -8,13 +8,14 @@ use kad_core::{Duration, UnixTime};
 
 use crate::{Entry, Usage};
 
-/// The totals of a store at a time. They take about 70 bytes for each second in which records expire.
+/// Running totals of a store as of `now`. They take about 70 bytes of memory per distinct expiry
+/// time.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     now: UnixTime,
     /// The records that have not expired.
     usage: Usage,
-    /// The records that expire or have expired.
+    /// The usage of all records that can expire, grouped by expiry time.
     by_expiry: BTreeMap<UnixTime, Usage>,
     /// The counted bytes of all records. An expired record stays in the quota of its subnet,
     /// or one subnet could fill the store with records that wait for their deletion.
@@ -61,6 +62,7 @@ impl Totals {
         } else {
             Sign::Plus
         };
+
         let first = previous.min(now) + Duration::from_secs(1);
         let later = self.by_expiry.range(first..);
         for (_, &amount) in later.take_while(|(expiry, _)| **expiry <= previous.max(now)) {
@@ -114,6 +116,7 @@ impl Totals {
             tombstone_bytes: u64::from(entry.is_tombstone && entry.never_expires())
                 * entry.counted_bytes(),
         };
+
         match sign {
             Sign::Plus => self.quotas.add(entry.source, amount.counted_bytes),
             Sign::Minus => self.quotas.subtract(entry.source, amount.counted_bytes),

@@ -68,6 +68,7 @@ impl Request<RawRecord> {
             } => {
                 check("records", entries.len(), MAX_RECORDS)?;
                 check_bytes(entries.iter().flat_map(|entry| &entry.record))?;
+
                 let verify = |entry: StoreEntry<RawRecord>| {
                     let raw = entry.record.map(|raw| with_valid_expiry(&raw, rules, now));
                     StoreEntry::verify(raw, entry.expected, rules, now)
@@ -118,8 +119,10 @@ impl<A> Response<A, RawRecord> {
     pub fn verify(mut self, rules: &Rules, now: UnixTime) -> Result<Response<A>, InvalidMessage> {
         let contacts = self.contacts_mut().map_or(0, |contacts| contacts.len());
         check("contacts", contacts, MAX_CLOSER)?;
+
         let verify =
             |raw: RawRecord| Record::verify(with_valid_expiry(&raw, rules, now), rules, now).ok();
+
         Ok(match self {
             Self::Pong {
                 unix,
@@ -163,6 +166,10 @@ impl<A> Response<A, RawRecord> {
                     Found::Record(raw) => Some(raw),
                     Found::Digest { .. } => None,
                 }))?;
+
+                // Drop invalid records. If a record's timestamps show that the clocks disagree,
+                // note that in `coverage`, so that the reader does not conclude that the record is
+                // absent.
                 let found = found.into_iter().filter_map(|found| match found {
                     Found::Record(raw) => {
                         let record =
@@ -177,6 +184,7 @@ impl<A> Response<A, RawRecord> {
                     }
                     Found::Digest { version, digest } => Some(Found::Digest { version, digest }),
                 });
+
                 Response::Values {
                     found: found.collect(),
                     next,

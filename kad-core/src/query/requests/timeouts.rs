@@ -239,7 +239,8 @@ impl TimeoutEstimator {
         }
     }
 
-    /// The deadlines of a request.
+    /// Computes when a request is hedged, abandoned and failed. `known` is the peer's entry in the
+    /// routing table.
     pub(crate) fn deadlines<A: Address>(
         &self,
         config: &RequestTimeouts,
@@ -247,6 +248,7 @@ impl TimeoutEstimator {
         known: Option<&Entry<'_, A>>,
         now: Instant,
     ) -> Deadlines {
+        // Start from the peer's round-trip time if it is known.
         let slack = (4 * self.excess.get()).max(config.floor);
         let (hedge, ping_hedge, abandon) = match (Self::expected(known, now), known) {
             // Four round trips allow for one lost packet (RFC 9002, section 6.2).
@@ -255,8 +257,9 @@ impl TimeoutEstimator {
                 let hedge = rtt + margin.max(config.hedge_floor);
                 let abandon = (rtt + 4 * entry.deviation).max(4 * rtt) + slack;
                 let ping_hedge = rtt + self.excess.get().max(config.hedge_floor / 2);
-                // A round trip that was measured once, while joining, is no reason to wait longer
-                // than most responses take.
+
+                // The round-trip time may be a single inflated sample from the join, so cap the
+                // deadlines based on the p95 response time of known contacts.
                 let (max_hedge, max_abandon) = match self.known.get() {
                     Duration::ZERO => (Duration::MAX, Duration::MAX),
                     p95 => (2 * p95 + config.hedge_floor, 4 * p95 + slack),
@@ -272,16 +275,20 @@ impl TimeoutEstimator {
                 (hedge, hedge, abandon)
             }
         };
+
         let abandon = abandon.min(config.cap);
         let failure_timeout = self.failure_timeout(config);
         let fail = abandon.max(failure_timeout);
+
         match kind {
             RequestKind::Offer { fetches: true, .. } => Deadlines {
-                // A PING then finds out whether the peer has died.
+                // The peer has to fetch the values before it answers, which can take long. At the
+                // hedge deadline, a PING checks that the peer is still alive.
                 hedge: config.store_floor.min(OFFER_RESPONSE_TIMEOUT),
                 abandon: OFFER_RESPONSE_TIMEOUT,
                 fail: OFFER_RESPONSE_TIMEOUT,
             },
+            // These requests may wait for the peer's disk or application.
             RequestKind::Store { .. }
             | RequestKind::Offer { .. }
             | RequestKind::Compare { .. }
@@ -295,8 +302,8 @@ impl TimeoutEstimator {
                     fail: abandon,
                 }
             }
-            // A PING follows another late response, so that half of the usual time is enough. No
-            // query waits for it, so it is never abandoned before it fails.
+            // A PING follows a response that is already late, so it is hedged with half the usual
+            // margin. No query waits for it, so it is never abandoned before it fails.
             RequestKind::Ping => {
                 let fail = abandon.max(self.longest_pause(config, now));
                 Deadlines {
@@ -305,8 +312,8 @@ impl TimeoutEstimator {
                     fail,
                 }
             }
-            // One value is enough, and another peer may have it sooner: a hedge costs a request
-            // only if the value has not come by then.
+            // Hedge after at most two median round trips, because another peer may deliver the
+            // value sooner. This only costs an extra request if the value has not arrived by then.
             RequestKind::FindValue => {
                 let twice = (2 * self.median_rtt(config)).max(config.hedge_floor);
                 Deadlines {

@@ -1,5 +1,10 @@
-//! The census of single records: which nodes should hold each one, which do, and the STOREs for the
-//! others.
+//! The record-by-record stage of a census.
+//!
+//! A `Listing` matches the local records of a small segment against the marks that the peers
+//! listed. For each record, a `Tally` says which peers should hold it and which of them do not. The
+//! listing reads the missing records from the local store and sends them to those peers. Tallies
+//! are recomputed after each response, so a refused record moves on to the next node in holder
+//! order.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -24,7 +29,7 @@ pub(super) struct Peer<A> {
     pub(super) has_space: bool,
     /// Its answer to the latest COMPARE.
     pub(super) differences: Vec<Difference>,
-    /// Whether it was sent the request that all peers get.
+    /// Whether the peer has been sent the current SPACE or COMPARE request.
     pub(super) was_asked: bool,
     pub(super) is_awaited: bool,
     pub(super) has_failed: bool,
@@ -63,8 +68,8 @@ impl PeerSet {
     }
 }
 
-/// The order of holders for a key: indexes of peers, and `None` for this node. It leaves out the
-/// peers that do not know the kind of the records, by their `differences`.
+/// Returns the holder order for `key` as indexes into `peers`, with `None` for this node. Peers
+/// that do not support the kind of record, according to `differences`, are left out.
 pub(super) fn order<A: Address>(
     peers: &[Peer<A>],
     differences: &[Difference],
@@ -79,6 +84,7 @@ pub(super) fn order<A: Address>(
         .filter(|(index, _)| knows_kind(*index));
     let others =
         others.map(|(index, peer)| (Some(index), peer.contact.id, Some(&peer.contact.address)));
+
     let mut nodes: Vec<_> = others.chain(own).collect();
     holders::sort(&mut nodes, policy.kind, |&(_, id, address)| {
         (id.distance(key), address)
@@ -86,7 +92,7 @@ pub(super) fn order<A: Address>(
     nodes.into_iter().map(|(index, ..)| index).collect()
 }
 
-/// The replicas of a record.
+/// Where the replicas of a record should be, and which are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Tally {
     /// The peers that should hold it.
@@ -100,7 +106,8 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// The record belongs at the first nodes of its `order` that hold it or would accept it.
+    /// Tallies a record, whose replica set is the first nodes in `order` that hold it or would
+    /// accept it.
     pub(super) fn new<A: Address>(
         peers: &[Peer<A>],
         order: &[Option<usize>],
@@ -112,6 +119,7 @@ impl Tally {
         let replicas = replicas.count(policy.k, policy.chunk_replicas);
         let holds = |peer: usize| !peers[peer].has_failed && holds(peer);
         let accepts = |peer: usize| !peers[peer].has_failed && accepts(peer);
+
         let willing = order
             .iter()
             .filter(|node| node.is_none_or(|peer| holds(peer) || accepts(peer)));
@@ -128,6 +136,7 @@ impl Tally {
                 missing += 1;
             }
         }
+
         let others = (0..peers.len()).filter(|&peer| holds(peer)).count();
         let is_answering = |id| {
             peers
@@ -141,14 +150,16 @@ impl Tally {
         let is_short = match policy.kind {
             NetworkKind::Private => missing > 0,
             NetworkKind::Cluster if policy.is_leaving => missing > 0,
-            // An unreachable node counts, unless enough others replace it.
+            // An unreachable node counts as a missing replica, unless there are enough other nodes
+            // to fill the replica set.
             NetworkKind::Cluster => {
                 missing > 0
                     || nodes < replicas && !policy.storing_nodes.iter().copied().all(is_answering)
             }
-            // Strangers come and go, so some replicas are always on their way.
+            // With constant churn a few replicas are always missing, so a majority is enough.
             NetworkKind::Open => nodes - missing < majority(nodes),
         };
+
         Self {
             wanted,
             lacking,
@@ -163,7 +174,7 @@ impl Tally {
         self.lacking.is_empty() && !self.is_only_here
     }
 
-    /// Counts this number of records.
+    /// Adds `records` records that share this tally to the totals of a census.
     pub(super) fn add_to(self, census: &mut ReplicaCensus, records: u64) {
         census.under_replicated += records * u64::from(self.is_under_replicated);
         census.only_here += records * u64::from(self.is_only_here);
@@ -178,8 +189,8 @@ pub(super) struct Listing {
     /// What each peer holds.
     differences: Vec<Difference>,
     records: Vec<ListedRecord>,
-    /// The peers that list records which this node lacks, and which may be older versions of its
-    /// signed records. A full peer accepts a new version too.
+    /// The peers that list records unknown to this node. Those records may be older versions of
+    /// local records, and even a full peer accepts an update.
     maybe_outdated: PeerSet,
     /// The peer for which the local store is reading, and the marks that it lacks.
     reading: Option<(usize, Vec<u128>)>,
@@ -200,7 +211,7 @@ struct ListedRecord {
     /// The peers whose replica has missed a TTL extension. A TTL extension needs no space.
     expiring_at: PeerSet,
     refused_by: PeerSet,
-    /// Its slot and its author, if a peer has refused it as from the future.
+    /// The record's slot and author, if a peer refused it because it is dated in the future.
     postdated: Option<(Slot, NodeId)>,
 }
 
@@ -219,7 +230,7 @@ impl Listing {
         }
     }
 
-    /// The local store has listed its records.
+    /// Takes the local records of the segment, and works out which peers hold each of them.
     pub(super) fn set_records<A: Address>(
         &mut self,
         positions: &[Position],
@@ -244,6 +255,7 @@ impl Listing {
                     None => {}
                 }
             }
+
             ListedRecord {
                 mark,
                 order: order(
@@ -259,7 +271,9 @@ impl Listing {
             }
         };
         self.records = positions.iter().map(record).collect();
-        // Only a STORE shows which version is newer.
+
+        // A mark that this node does not know may belong to another version of a local record.
+        // Marks do not show which version is newer, so the only way to find out is to send a STORE.
         if policy.goal == CensusGoal::Restore && self.segment.replicas != ReplicaClass::Chunk {
             let is_unknown =
                 |&mark: &u128| !positions.iter().any(|own| is_same_record(own.mark(), mark));
@@ -271,7 +285,7 @@ impl Listing {
         }
     }
 
-    /// [`Census::postdated`](super::Census::postdated).
+    /// The slots that this listing adds to [`Census::postdated`](super::Census::postdated).
     pub(super) fn postdated(&self, policy: &CensusPolicy) -> impl Iterator<Item = Slot> {
         self.records
             .iter()
@@ -309,7 +323,8 @@ impl Listing {
         self.has_sent
     }
 
-    /// The next step of sending missing replicas; `None` when no further one can be sent.
+    /// Returns the next action needed to send the missing replicas, or `None` when nothing more can
+    /// be sent.
     pub(super) fn next<A: Address>(
         &mut self,
         peers: &mut [Peer<A>],
@@ -321,6 +336,7 @@ impl Listing {
         if self.reading.is_some() {
             return Some(QueryAction::Wait);
         }
+
         if let Some((peer, records)) = self.ready.take() {
             self.sending.push((peer, records.clone()));
             peers[peer].is_awaited = true;
@@ -334,6 +350,8 @@ impl Listing {
                 },
             ));
         }
+
+        // Find an idle peer that lacks records, and read those records from the local store.
         let tallies: Vec<Tally> = self.tallies(peers, policy).collect();
         for peer in (0..peers.len()).filter(|&peer| !peers[peer].is_awaited) {
             let lacking = self.records.iter().zip(&tallies);
@@ -346,30 +364,37 @@ impl Listing {
                 return Some(QueryAction::Store(StoreOp::Fetch { segment, marks }));
             }
         }
+
         peers
             .iter()
             .any(|peer| peer.is_awaited)
             .then_some(QueryAction::Wait)
     }
 
-    /// The local store has read the first of the records that a peer lacks. Without `more`, those
-    /// that it did not return have expired or are damaged, and no longer count.
+    /// Prepares a STORE from the records that the local store has read for a peer. `more` says that
+    /// the store returned only some of the requested records.
     pub(super) fn on_read<A>(&mut self, mut records: Vec<Record>, more: bool, peers: &[Peer<A>]) {
         let Some((peer, marks)) = self.reading.take() else {
             return;
         };
+
         records.retain(|record| {
             marks
                 .iter()
                 .any(|&mark| is_same_record(mark, record.mark()))
         });
+
+        // If the reply is complete, the records that it lacks have expired or are damaged. Drop
+        // them from the census, or they would be requested forever.
         if !more || records.is_empty() {
             let read: Vec<u128> = records.iter().map(|record| record.mark()).collect();
             let was_read = |mark: u128| read.iter().any(|&read| is_same_record(read, mark));
             self.records
                 .retain(|record| !marks.contains(&record.mark) || was_read(record.mark));
         }
-        // A value has no versions, so a full peer gets it only as a TTL extension.
+
+        // An immutable value never replaces an older version, so a full peer is sent the value only
+        // to extend the TTL of a replica that it already has.
         records.retain(|record| {
             let mut listed = self.records.iter_mut();
             let Some(listed) = listed.find(|listed| is_same_record(listed.mark, record.mark()))
@@ -384,10 +409,12 @@ impl Listing {
             }
             fits
         });
+
         self.ready = (!records.is_empty()).then_some((peer, records));
     }
 
-    /// A peer has answered a STORE. Returns the number of records that were new to it.
+    /// Handles a peer's response to a STORE. Returns the number of records that were new to the
+    /// peer.
     pub(super) fn on_verdicts<A>(
         &mut self,
         index: usize,
@@ -417,9 +444,11 @@ impl Listing {
                 }
             }
         }
+
         peer.has_space &= !verdicts.contains(&Verdict::Full);
-        // A failing disk is not a decision of the peer: it counts like an unreachable node.
+        // A storage failure is not a refusal, so treat the peer as unreachable.
         peer.has_failed |= verdicts.contains(&Verdict::Failed);
+
         verdicts
             .iter()
             .filter(|&&verdict| verdict == Verdict::Stored)

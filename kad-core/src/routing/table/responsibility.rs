@@ -25,15 +25,20 @@ use crate::{Address, NetworkKind};
 pub(crate) const MAX_RESPONSIBILITIES: usize = 48;
 
 impl<A: Address> RoutingTable<A> {
-    /// The disjoint parts of the key space for all of whose keys fewer than k storing contacts come
-    /// before this node, the largest first.
+    /// The disjoint prefixes that this node is responsible for, largest first. A node is
+    /// responsible for a key if fewer than k storing contacts precede it in the order of holders.
     pub(crate) fn responsibilities(&self, k: usize, kind: NetworkKind) -> Vec<Prefix> {
         let own = self.local.to_key().to_limbs()[0];
         let (large_subnets, turns) = self.large_subnets(k, kind);
-        // The contacts that are closer to all keys of a prefix, or to any of them, but have a later
-        // turn.
+
+        // Only the first `turns` contacts of a subnet can precede this node. `later` counts the
+        // contacts beyond that limit, among those that are closer than this node to every key of
+        // the prefix or, with `to_any`, to at least one key.
         let later = |prefix: Prefix, to_any: bool| -> usize {
             let is_closer = |bucket: &&u32| {
+                // A contact in bucket `j` is closer to the keys that differ from the local id in
+                // bit `j`. If the prefix does not fix that bit, this is true of only some of its
+                // keys.
                 if **bucket < u32::from(prefix.len()) {
                     (prefix.bits() ^ own) << **bucket >> 63 == 1
                 } else {
@@ -45,15 +50,19 @@ impl<A: Address> RoutingTable<A> {
                 .map(|buckets| buckets.iter().filter(is_closer).count());
             closer.map(|closer| closer.saturating_sub(turns)).sum()
         };
+
         let mut found = Vec::new();
-        // Each entry is a prefix and the number of contacts that are closer to all of its keys.
-        // Fewer than k of them come before this node.
+        // Split prefixes breadth-first. Each entry is a prefix and the number of contacts that are
+        // closer to all of its keys. Invariant: fewer than k of those contacts precede this node.
         let mut undecided = VecDeque::from([(Prefix::ALL, 0)]);
         while let Some((prefix, closer)) = undecided.pop_front() {
             let bit = prefix.len();
             let perhaps_closer =
                 count_storing(&self.live.all()[self.live.range(bit.into()).start..]);
             let is_full = found.len() + undecided.len() + 1 >= MAX_RESPONSIBILITIES;
+
+            // Keep the prefix whole if fewer than k contacts can precede this node, or if there is
+            // no capacity for more prefixes.
             match prefix
                 .halves()
                 .filter(|_| closer + perhaps_closer - later(prefix, true) >= k && !is_full)
@@ -66,6 +75,9 @@ impl<A: Address> RoutingTable<A> {
                     } else {
                         (one, zero)
                     };
+
+                    // The contacts in bucket `bit` are closer to every key in the half whose new
+                    // bit differs from the local id.
                     let halves = [
                         (ours, closer),
                         (theirs, closer + count_storing(self.live.bucket(bit.into()))),
@@ -78,6 +90,7 @@ impl<A: Address> RoutingTable<A> {
                 }
             }
         }
+
         found
     }
 

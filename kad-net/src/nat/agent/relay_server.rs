@@ -18,17 +18,19 @@ impl Agent {
         request: &NatRequest,
         out: &mut Vec<Action>,
     ) -> Result<NatResponse, NatRefusal> {
-        // A peer with a reservation or circuit may have moved since its last request.
+        // A peer with a reservation or circuit may have changed its address since its last request.
         if request.depends_on_address() && relay.has_client(from.peer) && !from.is_relayed {
             relay.update_address(now, from.peer, from.address);
             notify_closed(relay, None, out);
         }
+
         let is_serving = relay.config().reservations > 0 && self.mode() == Mode::Server;
         let limits = CircuitLimits::of(relay.config());
         match *request {
             NatRequest::Hello => Ok(self.answer_hello(from, is_serving)),
             NatRequest::Reserve if is_serving => {
                 let lifetime = relay.reserve(now, from.peer, from.address, from.is_relayed);
+                // Send the notifications for closed circuits even if the reservation was refused.
                 notify_closed(relay, None, out);
                 let lifetime = lifetime?;
                 self.record_client(relay, from);
@@ -67,7 +69,8 @@ impl Agent {
                 notify_closed(relay, Some(from.peer), out);
                 Ok(NatResponse::Done)
             }
-            // A refused REFRESH ends the reservation too: this node may have left server mode.
+            // A REFRESH that gets here is refused, for example because this node has left server
+            // mode. It ends the reservation just like a RELEASE.
             NatRequest::Release | NatRequest::Refresh => {
                 relay.release(now, from.peer);
                 notify_closed(relay, None, out);

@@ -148,9 +148,12 @@ fn targets(
     targets
 }
 
-/// Selects addresses: local ones from mDNS, then from the peer record verified ones, forwarded
-/// ports and, of a node in server mode, observed ones. Private addresses in the record count only
-/// if third parties see both nodes behind one NAT.
+/// Selects the addresses to dial directly.
+///
+/// Local addresses from mDNS come first. They are followed by the candidates in the peer record:
+/// verified addresses, forwarded ports and, if the peer is in server mode, observed addresses.
+/// Private addresses in the record are used only if third parties see both nodes behind the same
+/// NAT.
 fn select_targets(
     peer_record: &PeerRecord<NodeAddress>,
     hints: &AddressHints,
@@ -159,12 +162,13 @@ fn select_targets(
 ) -> Vec<Target> {
     let pair = hosts_of_both(hints, scope, own);
     let ranked = pair.rank(&peer_record.candidates);
-    // An interface may have a public address, as with IPv6. It is listed separately if it is
-    // reachable.
+    // Skip the interface addresses of a peer in another network. Such an address can be public, as
+    // is common with IPv6, but if it is reachable the record also lists it as a separate candidate.
     let is_usable = |candidate: &Candidate| {
         scope == Scope::Any || candidate.kind != CandidateKind::Lan || pair.is_same_network()
     };
     let ranked = ranked.into_iter().filter(is_usable);
+
     let target = |candidate: Candidate| {
         let address = candidate.address;
         let direct = if address.is_ipv4() {
@@ -190,6 +194,7 @@ fn select_targets(
             reason,
         })
     };
+
     let announced = hints
         .local
         .iter()
@@ -201,6 +206,7 @@ fn select_targets(
             kind: PathKind::Lan,
             reason: "dialled at an address announced in the local network",
         });
+
     announced.chain(ranked.filter_map(target)).collect()
 }
 

@@ -124,12 +124,14 @@ impl HolePunchTask {
             .set_reason(&self.relayed, &format!("relayed: {reason}"));
     }
 
-    /// Prepares the attempt. `None` if it cannot succeed.
+    /// Prepares a hole punching attempt. Returns `None` if the attempt cannot succeed.
     async fn prepare(&self, (peer_mapping, remote): Candidates) -> Option<PunchState> {
         let network = &self.network;
         let info = &self.circuit.info;
         let is_initiator = info.side == Side::Initiator;
-        // An attempt over another circuit may have failed just before.
+
+        // An attempt over another circuit may just have failed. If so, the initiator waits for the
+        // backoff to end.
         let backoff = network
             .connector
             .punch_backoff
@@ -138,6 +140,7 @@ impl HolePunchTask {
         if let Some(until) = backoff.filter(|_| is_initiator) {
             network.sleep_until(until).await;
         }
+
         let hosts = self.observed_hosts();
         let Some(targets) = within_rate_limits(network, hosts.targets(&hosts.rank(&remote))) else {
             self.stay_relayed(
@@ -149,6 +152,7 @@ impl HolePunchTask {
             self.stay_relayed("one end reaches the relay over IPv4 and the other over IPv6");
             return None;
         }
+
         let (own_mapping, _) = candidates::local(network, &self.circuit);
         let config = PunchConfig {
             local: network.transport.local,
@@ -163,11 +167,15 @@ impl HolePunchTask {
         let punch = punch
             .map_err(|error| self.stay_relayed(&error.to_string()))
             .ok()?;
+
+        // Derive the key that authenticates punch packets from the TLS session of the relayed
+        // connection. Both ends get the same key, and the relay cannot compute it.
         let mut key = PunchKey([0; 32]);
         let context = info.id.0.to_be_bytes();
         self.relayed
             .export_keying_material(&mut key.0, PUNCH_LABEL, &context)
             .ok()?;
+
         Some(PunchState {
             punch,
             mac: key.mac(info.id, info.side),
@@ -201,12 +209,14 @@ impl HolePunchTask {
         }
     }
 
+    /// Waits for the next input to the hole punching state machine.
     async fn next_event(&self, state: &mut PunchState) -> Event {
         loop {
             let timer = state
                 .punch
                 .poll_timeout()
                 .map(|due| self.network.sleep_until(due));
+
             return tokio::select! {
                 Some(event) = state.punches.next() => match event {
                     PunchEvent::Packet(from) => Event::PunchReceived { from },
@@ -231,7 +241,7 @@ impl HolePunchTask {
                             state.outbound = Some(connection);
                             Event::Connected { by: Dialler::Local }
                         }
-                        // The round continues until its timeout.
+                        // A failed dial is not an event: the round continues until it times out.
                         _ => continue,
                     }
                 }

@@ -31,6 +31,7 @@ pub(crate) async fn open(
         relay: relay.clone(),
         error,
     };
+
     if !may_dial(network, relay) {
         return Err(failed(RelayError::Unreachable(rate_limited())));
     }
@@ -39,6 +40,7 @@ pub(crate) async fn open(
         Err(RelayError::Unreachable(QuicError::Closed)) => return Err(DialError::Closed),
         Err(error) => return Err(failed(error)),
     };
+
     let virtual_address = circuit.route.virtual_address();
     let handshake = open_path(
         network,
@@ -53,10 +55,12 @@ pub(crate) async fn open(
             QuicError::Admission(error) => DialError::Admission(error),
             _ => failed(RelayError::PeerSilent),
         })?,
-        // The peer refused it or is gone.
+        // The peer refused the circuit or is gone.
         () = circuit.closed() => return Err(failed(RelayError::PeerSilent)),
     };
-    // If both ends have opened a circuit at the same time, they must not both close theirs.
+
+    // If both ends open a circuit at the same time, each could see the other's circuit first and
+    // close its own. To break the tie, the node with the lower id keeps its circuit.
     let best = session.best().borrow().clone();
     let has_priority = network.transport.local < session.peer
         && best.is_some_and(|best| {
@@ -67,12 +71,15 @@ pub(crate) async fn open(
         relayed.close(code::UNUSED, b"");
         return Ok(());
     }
+
     if network.transport.tasks.is_closed() {
         return Err(DialError::Closed);
     }
     if !session.add_path(relayed.clone(), path_info(&circuit, true)) {
         return Err(DialError::TooMany);
     }
+
+    // The relayed path is usable now. Try to upgrade to a direct path in the background.
     let task = HolePunchTask {
         network: network.clone(),
         session: session.clone(),

@@ -185,10 +185,12 @@ fn remove_if_unneeded(
     !is_needed
 }
 
-/// Tries all paths in parallel, until a direct one is open or all have failed.
+/// Tries the direct addresses and the relays concurrently, until a direct path is open or all
+/// attempts have ended.
 ///
 /// # Errors
-/// The attempts as a sentence, if there is no path.
+/// Fails if the session still has no path. The error is a refusal if there was one, and otherwise
+/// describes the failed attempts.
 async fn try_all(
     network: &Arc<PeerNetwork>,
     search: &Search,
@@ -199,12 +201,14 @@ async fn try_all(
         hints,
         generation,
     } = search.input.lock().clone();
+
     let relays =
         relay_selection::usable_relays(&peer_record, |ip| !network.transport.is_unroutable(ip));
     let mut errors = Vec::new();
     if relays.is_empty() && !peer_record.relays.is_empty() {
         errors.push(DialError::OtherFamily);
     }
+
     let mut attempts = FuturesUnordered::new();
     let direct = direct::dial(network, session, &peer_record, &hints);
     attempts.push(direct.map_ok(|()| Found::Direct).boxed());
@@ -215,9 +219,11 @@ async fn try_all(
         let relayed = try_relay(network, session, relay, index == 0);
         attempts.push(relayed.map_ok(|()| Found::Relayed).boxed());
     }
+
     while let Some(result) = attempts.next().await {
         match result {
             Ok(Found::Direct) => return Ok(()),
+            // The session can already use the relayed path, but a direct path would be better.
             Ok(Found::Relayed) => {}
             Err(error) => {
                 tracing::debug!(peer = %session.peer, %error, "a path could not be opened");
@@ -225,10 +231,13 @@ async fn try_all(
             }
         }
     }
-    // The peer may have connected meanwhile. A suspect path may recover, so this is no failure.
+
+    // Any path counts as success: a relayed path, a path that the peer opened in the meantime, or
+    // even a suspect path, which may still recover.
     if session.best().borrow().is_some() {
         return Ok(());
     }
+
     let error = errors
         .iter()
         .find_map(DialError::refusal)

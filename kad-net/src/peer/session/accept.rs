@@ -143,8 +143,8 @@ enum Opening {
     Challenge([u8; 32]),
 }
 
-/// Serves one control stream, whose header has to arrive in time. The limit on open streams bounds
-/// the number of these tasks.
+/// Serves one control stream, whose header must arrive within the stream deadline. Each stream has
+/// its own task, so the limit on open streams also bounds the number of tasks.
 async fn serve_stream(
     session: Arc<PeerSession>,
     path: Arc<Path>,
@@ -163,6 +163,7 @@ async fn serve_stream(
         }
     };
     let opening = tokio::time::timeout(deadline, read_opening).await;
+
     let header = match opening.unwrap_or(Err(code::TOO_SLOW)) {
         Ok(Opening::Header(header)) => header,
         Ok(Opening::Introduce) => {
@@ -184,7 +185,7 @@ async fn serve_stream(
             return (session.all.nat_handler)(stream);
         }
         Ok(Opening::Challenge(challenge)) => {
-            // The peer may be gone.
+            // Ignore write errors, because the peer may be gone.
             let _ = send
                 .write_chunk(session.all.duplicates.prove(&challenge))
                 .await;
@@ -195,6 +196,7 @@ async fn serve_stream(
             return reset(&mut send, &mut recv, code);
         }
     };
+
     let answer = match header {
         Header::Connect { id, protocol } => session.on_connect_request(id, protocol),
         Header::Known { id } => match session.connection(&id) {
@@ -207,7 +209,8 @@ async fn serve_stream(
             Answer::Accepted
         }
     };
-    // If the peer is gone, it repeats the request over another path.
+
+    // Ignore write errors. If this path has failed, the peer repeats the request over another path.
     let _ = send.write_all(&[answer as u8]).await;
     let _ = send.finish();
 }

@@ -92,10 +92,11 @@ impl PeerSession {
         started + Duration::from_secs(now.duration_since(started).as_secs() + 1)
     }
 
-    /// Closes unused paths, and returns the other work that is due. `was_woken` says that an event
-    /// has caused this check, such as a ping that is about to leave.
+    /// Closes unused paths, and returns the remaining work that is due. `was_woken` is true if an
+    /// event triggered this check, such as a ping that is about to be sent.
     fn due(&self, now: Instant, was_woken: bool) -> Due {
         let mut inner = self.inner.lock();
+
         let expects_answer = was_woken || inner.paths.iter().any(|path| path.expects_answer());
         let is_in_use = inner.paths.iter().any(|path| path.is_in_use());
         let mut next = if is_in_use && (expects_answer || !inner.connections.is_empty()) {
@@ -103,6 +104,8 @@ impl PeerSession {
         } else {
             self.next_idle_check(now)
         };
+
+        // The end with the lower id closes unused paths. The other end waits longer, as a fallback.
         let linger = if self.all.local < self.peer {
             LINGER
         } else {
@@ -111,7 +114,7 @@ impl PeerSession {
         let best = self.best.borrow().clone();
         for path in &inner.paths {
             let is_best = best.as_ref().is_some_and(|best| best.number == path.number);
-            // A suspect path may recover, or times out.
+            // Keep a suspect path longer, so that it can either recover or time out.
             let linger = if path.is_suspect() {
                 LONG_LINGER
             } else {
@@ -125,6 +128,7 @@ impl PeerSession {
         }
         inner.remove_closed_paths();
 
+        // Connections survive without a path for `path_timeout`, and then fail.
         let mut failed = Vec::new();
         if inner.paths.is_empty() {
             let since = *inner.pathless_since.get_or_insert(now);
@@ -137,9 +141,11 @@ impl PeerSession {
         } else {
             inner.pathless_since = None;
         }
+
         let end = inner.expire(now, self.all.limits.path_linger, &mut next);
         let needs_path = !inner.connections.is_empty() && !inner.ended;
-        // Sent under the lock, so that the latest value is the last one.
+        // Publish the value while holding the lock, so that a stale value cannot overwrite a newer
+        // one.
         self.needs_path
             .send_if_modified(|reported| std::mem::replace(reported, needs_path) != needs_path);
         drop(inner);

@@ -158,9 +158,11 @@ impl Path {
         self.suspect.store(true, Ordering::Relaxed);
     }
 
-    /// Marks the path as suspect if there was no answer for too long, for example because a router
-    /// changed its address. It stays in use while there is no better one, and recovers with the
-    /// next packet. Returns whether it became suspect now.
+    /// Marks the path as suspect if packets have gone unanswered for too long, for example because
+    /// a router changed its address. Returns whether this call marked it.
+    ///
+    /// A suspect path stays in use while there is no better path, and recovers as soon as a packet
+    /// arrives.
     pub(crate) fn detect_silence(&self, now: Instant, applications: Traffic) -> bool {
         let stats = self.connection.stats();
         // Applications send only over paths that are in use.
@@ -175,6 +177,7 @@ impl Path {
             ack_eliciting,
             ..
         } = applications.plus(&stats);
+
         let mut silence = self.silence.lock();
         if received != silence.received {
             *silence = Silence {
@@ -187,6 +190,9 @@ impl Path {
             };
             return false;
         }
+
+        // Nothing has arrived since the last check. Only a sender can notice that a path is dead,
+        // so ping the peer: soon after recent stream data, and later if the path is idle.
         let silent_for = now.duration_since(silence.received_at);
         let was_active = silent_for >= ACTIVE_PING_DELAY && stream_frames != silence.stream_frames;
         let is_idle = silent_for >= IDLE_PING_DELAY && !silence.has_idle_pinged;
@@ -195,12 +201,17 @@ impl Path {
             silence.has_idle_pinged |= is_idle;
             self.ping();
         }
+
+        // Silence is only suspicious if this end has sent a packet that requires an
+        // acknowledgement.
         if ack_eliciting == silence.ack_eliciting {
             return false;
         }
         let unanswered_since = *silence.unanswered_since.get_or_insert(now);
         drop(silence);
-        // quinn does not report the variance; QUIC begins with half a round trip.
+
+        // Estimate the probe timeout: RTT + 4 * RTT variance + ACK delay (RFC 9002, section 6.2.1).
+        // quinn does not expose the variance, so use QUIC's initial value of half the RTT.
         let probe_timeout = 3 * stats.path.rtt + ACK_DELAY;
         let is_new = now.duration_since(unanswered_since) >= SILENCE_TIMEOUT.max(3 * probe_timeout)
             && !self.is_suspect();

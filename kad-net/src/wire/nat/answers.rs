@@ -86,12 +86,14 @@ impl NatResponse {
     }
 }
 
+/// Encodes the response to a request of kind `asked`.
 fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
     let kind = match answer {
         NatResponse::Refused(_) => kind::REFUSED,
         _ => asked | kind::ANSWER,
     };
     let mut body = BodyWriter::new(kind, 0, SIZE_HINT);
+
     match answer {
         NatResponse::Hello {
             observed,
@@ -132,6 +134,7 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
         } => write_candidates(&mut body, *mapping, candidates)?,
         NatResponse::Refused(reason) => body.value(&(*reason as u8))?,
     }
+
     body.finish()
 }
 

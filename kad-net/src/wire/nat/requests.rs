@@ -112,6 +112,8 @@ fn write(body: &mut BodyWriter, request: &NatRequest) -> Result<(), EncodeError>
     }
 }
 
+/// Decodes the body of a request. Fields are read in the order in which they are written here, so
+/// that order is part of the wire format.
 fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<NatRequest, DecodeError> {
     Ok(match kind {
         kind::HELLO => NatRequest::Hello,

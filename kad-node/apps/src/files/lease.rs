@@ -15,17 +15,17 @@ use crate::files::state::LeaseUse;
 use crate::files::tables::PAGE_SIZE;
 use crate::files::tables::leases::{self, LeaseId};
 
-/// The exclusive use of a lease. If the lease has no file when this is dropped, the node releases
-/// the lease.
+/// An exclusive lock on a lease. If the lease belongs to no file when the lock is dropped, the node
+/// releases the lease in the background.
 pub(crate) struct Lease<'a> {
     pub(super) node: &'a AppNode,
     pub(crate) id: LeaseId,
-    /// The rebuilds of the store when this use began.
+    /// The store's rebuild count when the lock was taken.
     rebuilds: u64,
 }
 
 impl<'a> Lease<'a> {
-    /// `None` if another task uses the lease.
+    /// Locks the lease, or returns `None` if another task holds the lock.
     pub(crate) fn try_lock(node: &'a AppNode, id: LeaseId) -> Option<Self> {
         let leases = &node.files_state().leases;
         let is_free = leases.send_if_modified(|used| {
@@ -35,9 +35,9 @@ impl<'a> Lease<'a> {
         is_free.then(|| Self { node, id, rebuilds })
     }
 
-    /// Returns a check that fails if the database has lost commits during this use. Records that
-    /// were acknowledged may be missing then, so the update that declares the file complete must
-    /// begin with this check.
+    /// Returns a check that fails if the database has lost commits since the lock was taken. In
+    /// that case acknowledged records may be missing, so the update that marks the file as complete
+    /// must run this check first.
     pub(crate) fn loss_check(&self) -> impl Fn(&Meta<'_>) -> Result<(), StoreError> + Copy + use<> {
         let rebuilds = self.rebuilds;
         move |meta| {
@@ -51,7 +51,7 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// Waits until no other task uses the lease. With `cancel`, a download ends for that.
+    /// Waits for the lock. If `cancel` is set, asks the task that holds it to stop its download.
     pub(crate) async fn lock(node: &'a AppNode, id: LeaseId, cancel: bool) -> Self {
         let leases = &node.files_state().leases;
         let mut changes = leases.subscribe();
@@ -65,12 +65,12 @@ impl<'a> Lease<'a> {
                     .filter(|other| cancel && !other.is_cancelled);
                 other.map(|other| other.is_cancelled = true).is_some()
             });
-            // The node has the sender.
+            // This cannot fail, because the node owns the sender.
             let _ = changes.changed().await;
         }
     }
 
-    /// Waits until another task cancels this use.
+    /// Waits until another task asks for the lock to be given up.
     pub(crate) async fn cancelled(&self) {
         let mut changes = self.node.files_state().leases.subscribe();
         let _ = changes.wait_for(|used| used[&self.id].is_cancelled).await;
@@ -82,14 +82,16 @@ impl<'a> Lease<'a> {
         });
     }
 
-    /// Unpins the records that no other lease has, unless the lease has a pinned file.
+    /// Unpins the records that no other lease pins. Does nothing if this lease belongs to a pinned
+    /// file.
     pub(crate) async fn release(&self) -> Result<(), NodeError> {
         let node = self.node;
         let id = self.id;
         // This passes through the driver, so the writes of a cancelled transfer reach the store
         // before the release.
         let stats = node.diagnostics().stats().await?;
-        // Repair would fetch the records again for a node that holds every chunk of its network.
+        // If this node is a holder of every chunk in the network, keep the records, because repair
+        // would only fetch them again.
         let holds_all = node.diagnostics().is_storing()
             && (1..node.internals().config().chunk_replicas).contains(&stats.core.contacts);
         let keep = holds_all && !stats.storage.is_disk_full;
@@ -103,8 +105,8 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// Brings back the records that have ended while the lease was set aside, so that a download
-    /// finds them.
+    /// Extends the lease's stored records, including any that expired while the lease was set
+    /// aside, so that a download finds them locally.
     pub(crate) async fn revive(&self) -> Result<(), NodeError> {
         let id = self.id;
         let expiry = self.node.now() + self.node.files().replica_ttl();
@@ -180,7 +182,7 @@ impl ChunkStore for Lease<'_> {
             .node
             .extend_ttl(keys, replicas, expiry, options)
             .await?;
-        // The leased records get the new TTL too, also where this node is not a holder.
+        // Extend the local copies too, even of records for which this node is not a holder.
         let now = self.node.now();
         let due = now
             + (Duration::from_secs(expiry.secs_since(now)) / 2)
@@ -223,7 +225,8 @@ impl ChunkStore for Lease<'_> {
             .await
     }
 
-    /// A record that is pinned for another file joins this lease.
+    /// Returns whether the record is pinned. If it is pinned for another file, also adds it to this
+    /// lease.
     async fn is_pinned(&self, key: Key) -> bool {
         let node = self.node;
         let id = self.id;

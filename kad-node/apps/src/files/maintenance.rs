@@ -84,37 +84,44 @@ impl<C: ChunkStore> Fetcher<'_, C> {
             Some(Maintenance::Pin(ttl)) => (ttl, true),
         };
         repaired.checked = 1;
+
         let maintained = async {
             if pin && self.chunks.is_pinned(immutable_key(content, value)).await {
                 return Ok(false);
             }
+
             let lacks_replicas = self
                 .chunks
                 .is_under_replicated(content, value, MIN_REPLICAS)
                 .await;
-            // A node without peers cannot count replicas, and its own store may lack the record.
+
+            // A node without peers cannot count replicas, and its own store may lack the record. A
+            // repair therefore stores the record, while a pin takes the `pin` branch below.
             let is_alone = matches!(
                 lacks_replicas,
                 Err(NodeError::Query(QueryError::NoContacts))
             );
             let lacks_replicas = if is_alone { Ok(!pin) } else { lacks_replicas };
+
             if matches!(lacks_replicas, Ok(true)) {
-                // Any replica improves on what there is, and a pin matters most when other nodes
-                // are down.
+                // Use a quorum of 1: any new replica is an improvement, and pinning must work while
+                // other nodes are down.
                 let put = PutOptions::default().ttl(ttl).republish(pin).quorum(1);
                 put_with_retries(self.chunks, content, value, put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
             } else if pin {
                 self.chunks.pin(content, value, ttl, expires).await?;
             }
-            // A node that reaches no peer still pins the record, and counts its replicas when it
-            // republishes it.
+
+            // A failed count does not fail a pin, because the replicas are counted again when the
+            // record is republished.
             if pin {
                 Ok(true)
             } else {
                 lacks_replicas.map(|_| false)
             }
         };
+
         match self.window.run(maintained).await {
             Ok(is_newly_pinned) => repaired.pinned = is_newly_pinned.into(),
             Err(error) => {

@@ -1,13 +1,14 @@
-//! Pins: what this node keeps in the network until the pin is removed.
+//! Pins, which keep a file in the network until they are removed.
 //!
-//! The node has a full copy of each pinned file. It republishes the replicas at other nodes,
-//! restores lost replicas, and fetches again what its own disk has lost. Pins are in the store, so
-//! they outlast a restart, and only space limits their number. A file has one pin for each of its
-//! labels and [names](Names), and stays until its last pin is removed.
+//! A node keeps a full copy of each file that it pins. It republishes the file to other nodes,
+//! restores lost replicas, and downloads again any chunk that its own disk has lost. Pins are saved
+//! in the store, so they survive a restart, and their number is limited only by space. A file has
+//! one pin for each of its labels and [names](Names), and is kept until its last pin is removed.
 //!
-//! In a network of [members](crate::members), each member lists all pins, but adds and removes only
-//! its own, also while it reaches no other member. The chunks of a pinned file never expire on the
-//! members that hold them, and only a member that [asks for it](Pins::local) has a full copy.
+//! In a network of [members](crate::members), the list of pins is shared. Every member sees all
+//! pins, but can add and remove only its own, which also works offline. The chunks of a pinned file
+//! never expire on the members that hold them, so a member keeps a full copy only [on
+//! request](Pins::local).
 //!
 //! Each removal can be [undone](Pins::restore) for the [undo period](crate::Apps::undo_period).
 //!
@@ -35,6 +36,20 @@
 //! pinned as a file without a label.
 //! [`LocalStore::leases`](kad_dht::local_store::LocalStore::leases) lists the other records that
 //! the node republishes.
+
+// How pinning works:
+//
+// 1. `editor` writes the pin to the store's tables (see `files/tables.rs`). A pin is identified by
+//    its file and its *tag*, an id derived from its owner and its label or name.
+// 2. Each pinned file has a *lease*: the set of records that the node keeps for that file. Only one
+//    task can lock a lease at a time.
+// 3. A file that lacks records is listed in `INCOMPLETE`. Either the caller or the background task
+//    in `pinner` completes it with `Pins::download`.
+// 4. Removing the last pin sets the lease aside, so that `undo` can bring the file back until the
+//    undo period ends.
+//
+// A member does not download the whole file by default. It *retains* the chunks that it holds,
+// which keeps them from expiring (see `upkeep`).
 
 pub(super) mod editor;
 mod error;
@@ -72,15 +87,15 @@ use crate::members::shared_set::Collection;
 use crate::members::{MemberError, NameOrId, ResolveError};
 use kad_dht::NodeError;
 
-/// The entries of an edit that a member sends at a time. The other members fetch any further
-/// entries.
+/// The maximum number of shared-set entries that a member pushes after an edit. The other members
+/// fetch the rest through anti-entropy.
 const MAX_SENT_ENTRIES: usize = 32;
 
-/// The earlier files of a label or a name of which the largest is taken for the predecessor of a new
-/// file.
+/// The maximum number of earlier files with the same label or name that are examined to estimate
+/// how much of an upload is already stored.
 const MAX_PREDECESSORS: usize = 16;
 
-/// The longest label, in characters.
+/// The maximum length of a label, in characters.
 pub const MAX_LABEL: usize = 255;
 
 /// The pins of a node, as returned by [`AppNode::pins`](crate::AppNode::pins).
@@ -99,15 +114,15 @@ impl Copy for Pins<'_> {}
 pub struct Unpinned {
     /// The number of removed pins.
     pub pins: u64,
-    /// The end of this node's undo period, until which [`Pins::restore`] undoes the removal. The space
-    /// of chunks without another pin returns then. `None` if only signed records were unpinned.
+    /// The end of this node's undo period. Until then, [`Pins::restore`] can undo the removal;
+    /// afterwards, chunks that no other pin needs are freed. `None` if no pin was removed.
     pub restorable_until: Option<UnixTime>,
 }
 
 /// A file that was stored, and is about to be pinned.
 struct Upload<'a> {
     stored: StoredFile,
-    /// The lease with this node's full copy.
+    /// The lease on this node's full copy, or `None` if the node keeps no full copy.
     lease: Option<Lease<'a>>,
     quorum: Option<usize>,
 }
@@ -125,8 +140,9 @@ impl AppNode {
 }
 
 impl<'a> Pins<'a> {
-    /// Whether a member keeps a full copy of the files that this handle pins, until their last pin
-    /// is removed. Default false. A node that is not a member always keeps one.
+    /// Sets whether a member keeps a full copy of the files pinned through this handle, until their
+    /// last pin is removed. Defaults to false. A node that is not a member always keeps a full
+    /// copy.
     #[must_use]
     pub const fn local(self, is_local: bool) -> Self {
         Self { is_local, ..self }
@@ -155,8 +171,8 @@ impl<'a> Pins<'a> {
     /// which may be empty.
     ///
     /// # Errors
-    /// [`PinError::LabelTooLong`] or [`PinError::Put`], and among members [`PinError::TooMany`]. No
-    /// pin is added. After [`PinError::NotShared`], the pin exists.
+    /// [`PinError::LabelTooLong`], [`PinError::Put`] or, on a member, [`PinError::TooMany`], in
+    /// which case no pin is added. After [`PinError::NotShared`], the pin does exist.
     ///
     /// # Cancel safety
     /// After dropping the future, or after a crash, either the whole file is pinned or none of it.
@@ -171,23 +187,26 @@ impl<'a> Pins<'a> {
         let owner = self.local_owner();
         let tag = (!label.is_empty()).then(|| reason.tag(owner.as_ref()));
         let mut upload = Box::pin(self.upload(tag, &mut reader, options, &mut progress)).await?;
+
         let pin = PinRow::new(reason, owner, self.node.now());
         let entries = self.pin_upload(&mut upload, pin, |_| Ok(())).await?;
         Box::pin(self.confirm(entries, &upload)).await?;
         Ok(upload.stored)
     }
 
-    /// Pins a stored file or value, and waits until this node has all of it. Missing replicas are
-    /// restored meanwhile. An encrypted file needs no secret. Without a label, a file that has a
-    /// labelled pin of this node gets no further pin.
+    /// Pins a file or value that is already in the network, and waits until this node has all of
+    /// it. Missing replicas are restored along the way. An encrypted file can be pinned without its
+    /// secret. If `label` is `None` and this node has already pinned the file under a label, that
+    /// pin is reused.
     ///
-    /// A member waits until it has found each chunk at a member, and keeps the pin after any error
-    /// once it has found the root.
+    /// A member instead waits until it has located every chunk on some member. Once it has found
+    /// the root of the file, it keeps the pin even if an error follows.
     ///
     /// # Errors
     /// [`PinError`]. If only parts of the file are unavailable, the error is
-    /// [`PinError::Incomplete`]: the pin stays, and the node keeps trying. After other errors, a
-    /// pin that this call has added is removed.
+    /// [`PinError::Incomplete`]: the pin stays, and the node keeps trying. A pin that this call has
+    /// added is rolled back only after [`PinError::Get`], and never on a member or if an earlier
+    /// removal of the file can still be undone.
     ///
     /// # Cancel safety
     /// If the future is dropped after the pin was added, the download continues in the background.
@@ -199,19 +218,23 @@ impl<'a> Pins<'a> {
     ) -> Result<Pin, PinError> {
         let given = label.map(labelled).transpose()?;
         self.refresh().await?;
+
         let (removed, _) = self.removals(PinFilter::Key(key), None, 1).await?;
         if let Some(removal) = removed.first() {
-            // The holders serve a removed file again only once they have its new pin.
+            // The file was unpinned recently. Add the pin before reading anything, because the
+            // holders serve a removed file again only after they have received its new pin.
             let (pin, _) = self.insert(key, given, removal.addition.bytes).await?;
             self.wait_for_restored(&[(key, pin.clone())], &mut progress)
                 .await?;
             return self.get(key, &pin).await;
         }
+
         let mut bytes = None;
         if self.node.is_member() {
             bytes = Some(self.node.files().size(key).await.map_err(PinError::Get)?);
         }
         let (pin, is_new) = self.insert(key, given, bytes).await?;
+
         if let Err(error) = self.wait_for_file(key, &mut progress).await {
             if is_new && error.is_final() && !self.node.is_member() {
                 self.discard(key, pin).await?;
@@ -235,9 +258,12 @@ impl<'a> Pins<'a> {
         self.get(key, &pin).await
     }
 
-    /// Removes this node's pin of a file with this label, or all its pins of a key. Removing the last
-    /// pin ends a download, and lets the replicas expire. Their bytes stay for the
-    /// [undo period](crate::Apps::undo_period). Works on a full disk, and reads no chunk.
+    /// Removes this node's pin with the given label, or all its pins of the file if `label` is
+    /// `None`.
+    ///
+    /// Removing the last pin cancels any download and lets the replicas expire, although their data
+    /// is kept for the [undo period](crate::Apps::undo_period). The call reads no chunks, and works
+    /// on a full disk.
     ///
     /// # Errors
     /// [`PinError::NotPinned`], [`PinError::OtherOwner`], [`PinError::CurrentVersion`], or
@@ -248,6 +274,7 @@ impl<'a> Pins<'a> {
     pub async fn remove(self, key: Key, label: Option<&str>) -> Result<Unpinned, PinError> {
         let only = label.map(labelled).transpose()?;
         self.refresh().await?;
+
         let all = self
             .node
             .internals()
@@ -255,11 +282,14 @@ impl<'a> Pins<'a> {
         let mut pins = all.await?;
         pins.retain(|(_, pin)| only.as_ref().is_none_or(|only| *only == pin.reason));
         let allowed = self.keep_changeable(&mut pins);
+
         for name in pins.iter().filter_map(|(_, pin)| pin.name()) {
             if self.names().needs(&name, key).await? {
                 return Err(PinError::CurrentVersion(name));
             }
         }
+
+        // Pins of other owners are an error only if there was nothing else to remove.
         let unpinned = self.remove_all(pins).await?;
         if unpinned.pins == 0 {
             allowed?;
@@ -268,8 +298,8 @@ impl<'a> Pins<'a> {
         Ok(unpinned)
     }
 
-    /// The keys of files and names whose pins change from now on. A receiver that falls more than
-    /// 256 changes behind misses the oldest changes, and gets their number.
+    /// Subscribes to the keys of the files and names whose pins change. A receiver that lags by
+    /// more than 256 changes loses the oldest changes, and gets an error with the number lost.
     #[must_use]
     pub fn changes(self) -> broadcast::Receiver<Key> {
         self.node.files_state().changed_pins.subscribe()
@@ -286,6 +316,7 @@ impl<'a> Pins<'a> {
         let Some(owner @ NameOrId::Name(name)) = owner.filter(|_| self.node.is_member()) else {
             return Ok(());
         };
+
         let is_revoked = || {
             matches!(
                 self.node.members().resolve(owner),
@@ -298,7 +329,8 @@ impl<'a> Pins<'a> {
         Err(PinError::OtherOwner(name.clone()))
     }
 
-    /// Keeps the pins that this handle may change. Returns the error for the first other pin.
+    /// Drops from `pins` every pin that this handle may not change, and returns the error for the
+    /// first pin dropped.
     fn keep_changeable(self, pins: &mut Vec<(Key, PinRow)>) -> Result<(), PinError> {
         let check = |(_, pin): &(Key, PinRow)| self.check_owner(pin.owner.as_ref());
         let first_refusal = pins.iter().try_for_each(check);
@@ -306,7 +338,7 @@ impl<'a> Pins<'a> {
         first_refusal
     }
 
-    /// Brings the list of a member up to date with those of the members that answer.
+    /// On a member, synchronizes the list of pins with the reachable members.
     async fn refresh(self) -> Result<(), NodeError> {
         if self.node.is_member() {
             self.node.shared().synchronize().await?;
@@ -314,8 +346,8 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
-    /// Stores a file. Among members, its TTL is the time within which the holders retain its
-    /// records. `tag` selects earlier files with which the file may share chunks.
+    /// Stores a file that is about to be pinned. `tag` selects earlier files with the same label or
+    /// name.
     async fn upload(
         self,
         tag: Option<Key>,
@@ -325,13 +357,20 @@ impl<'a> Pins<'a> {
     ) -> Result<Upload<'a>, PinError> {
         let files = self.node.files();
         let quorum = options.put.quorum;
+
+        // The size is used to check for space in advance. An unencrypted file may share chunks with
+        // its predecessors, so count only the amount by which it has grown.
         let is_encrypted = options.encrypt || options.secret.is_some();
         if let (Some(size), Some(tag), false) = (options.size, tag, is_encrypted) {
             options.size = Some(size.saturating_sub(self.largest_file(tag).await?));
         }
+
+        // Among members, the TTL only has to last until the holders see the pin and retain the
+        // chunks.
         if self.node.is_member() {
             options.put.ttl = Some(files.replica_ttl());
         }
+
         let (stored, lease) = if self.is_local || !self.node.is_member() {
             let (stored, lease) = files.put_leased(reader, options, progress).await?;
             (stored, Some(lease))
@@ -345,7 +384,7 @@ impl<'a> Pins<'a> {
         })
     }
 
-    /// The size of the largest among some files with a tag.
+    /// Returns the size of the largest of the first `MAX_PREDECESSORS` files with this tag.
     async fn largest_file(self, tag: Key) -> Result<u64, NodeError> {
         let largest = self.node.internals().read_meta(move |meta| {
             let mut largest = None;
@@ -357,7 +396,8 @@ impl<'a> Pins<'a> {
         largest.await
     }
 
-    /// Adds the pin of an upload, in the same commit as `further`. Returns the entries of a member.
+    /// Pins an uploaded file, and runs `further` in the same commit. Returns the new shared-set
+    /// entries, which the caller passes to `confirm`.
     async fn pin_upload(
         self,
         upload: &mut Upload<'a>,
@@ -368,6 +408,7 @@ impl<'a> Pins<'a> {
         let bytes = upload.stored.bytes;
         let lease = upload.lease.take();
         let copy = lease.as_ref().map(|lease| (lease.id, lease.loss_check()));
+
         let edited = self.edit(Queue::Writes, move |editor| {
             match copy {
                 Some((lease, check)) => {
@@ -382,13 +423,14 @@ impl<'a> Pins<'a> {
         Ok(entries)
     }
 
-    /// Among members, waits until the pin of an upload has as many replicas as its chunks need, and
-    /// this node has retained its share.
+    /// On a member, waits until a quorum has stored the pin of an upload, and this node has
+    /// retained the chunks that it holds.
     async fn confirm(self, entries: Vec<Record>, upload: &Upload<'a>) -> Result<(), PinError> {
         let file = upload.stored.key;
         if !self.node.is_member() {
             return Ok(());
         }
+
         for entry in entries {
             let sent = self.node.shared().send(entry, upload.quorum).await;
             sent.map_err(|source| PinError::NotShared {
@@ -396,7 +438,9 @@ impl<'a> Pins<'a> {
                 source,
             })?;
         }
-        // The upload has proven the replicas, and the node retries by itself.
+
+        // Retain the local chunks now. A failed attempt is ignored, because the upload has already
+        // confirmed the replicas, and the background task retries.
         if let Some(id) = self.lease_of(file).await? {
             let lease = Lease::lock(self.node, id, false).await;
             let is_unretained = self
@@ -410,8 +454,8 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
-    /// Adds a labelled pin, and returns it with whether it is new. `bytes` is the size of the file, if
-    /// this node has found the file.
+    /// Adds a labelled pin. Returns the pin and whether it is new. `bytes` is the size of the file,
+    /// if known.
     async fn insert(
         self,
         key: Key,
@@ -431,7 +475,7 @@ impl<'a> Pins<'a> {
         inserted.await
     }
 
-    /// Removes the pins of files so that they can be restored.
+    /// Removes pins. They remain restorable for the undo period.
     async fn remove_all(self, pins: Vec<(Key, PinRow)>) -> Result<Unpinned, PinError> {
         let now = self.node.now();
         for page in pins.chunks(PAGE_SIZE) {
@@ -445,10 +489,14 @@ impl<'a> Pins<'a> {
                 }
                 Ok(leases)
             });
+
+            // These leases belong to files that have lost their last pin. Cancel their downloads,
+            // and stop republishing their records.
             for lease in removed.await? {
                 Lease::lock(self.node, lease, true).await.release().await?;
             }
         }
+
         let undo_period = self.node.files_state().undo_period;
         Ok(Unpinned {
             pins: pins.len() as u64,
@@ -456,7 +504,7 @@ impl<'a> Pins<'a> {
         })
     }
 
-    /// Takes back a pin that has failed, outside a network of members.
+    /// Rolls back a pin whose download has failed, without an undo period. Not used by members.
     async fn discard(self, key: Key, pin: PinRow) -> Result<(), PinError> {
         let lease = self.lease_of(key).await?;
         let discard = move |store: &mut Store| {
@@ -464,6 +512,7 @@ impl<'a> Pins<'a> {
         };
         self.node.internals().storage().shrink(discard).await?;
         self.node.files_state().on_pin_changed(key);
+
         if let Some(lease) = lease
             && !self.contains(key).await?
         {
@@ -472,14 +521,15 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
-    /// Makes an edit, also while no other member answers, and sends its entries to the members that
-    /// do.
+    /// Commits an edit locally, then pushes its entries to the reachable members. Succeeds even if
+    /// no other member answers.
     async fn edit_and_share<T: Send + 'static>(
         self,
         queue: Queue,
         plan: impl FnOnce(&mut Editor<'_>) -> Result<T, EditError> + Send + 'static,
     ) -> Result<T, PinError> {
         let (result, mut entries) = self.edit(queue, plan).await?;
+
         entries.truncate(MAX_SENT_ENTRIES);
         let shared = self.node.shared();
         Box::pin(try_join_all(
@@ -489,7 +539,8 @@ impl<'a> Pins<'a> {
         Ok(result)
     }
 
-    /// Makes an edit, and waits until it is durable. Returns its result, and the entries of a member.
+    /// Runs `plan` in the store's writer, and waits until the edit is durable. Returns the result
+    /// of `plan` and, on a member, the new shared-set entries.
     async fn edit<T: Send + 'static>(
         self,
         queue: Queue,
@@ -500,12 +551,16 @@ impl<'a> Pins<'a> {
         let change = move |store: &mut Store| {
             let authority = authority.as_ref().map(|key| (key, node.rules()));
             let mut editor = Editor::new(store, node.files_state(), authority);
+
+            // Nest a `PinError` inside `Ok`, so that the writer does not treat it as a store
+            // failure.
             match plan(&mut editor) {
                 Ok(result) => Ok(Ok((result, editor.entries))),
                 Err(EditError::Pin(error)) => Ok(Err(error)),
                 Err(EditError::Store(error)) => Err(error),
             }
         };
+
         let storage = self.node.internals().storage();
         let (edited, collection) = match queue {
             Queue::Writes => (storage.enqueue(change).await.await?, Collection::Additions),
@@ -524,6 +579,8 @@ impl<'a> Pins<'a> {
     ) -> Result<(), PinError> {
         self.request_copy(file).await?;
         let result = Box::pin(self.complete(file, progress)).await;
+
+        // If a full copy does not fit, fall back to holding only this member's share of the chunks.
         if self.node.is_member() && is_too_large(&result) {
             self.set_partial(file, true).await?;
         }
@@ -548,8 +605,8 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
-    /// Downloads what a pinned file lacks. If another task is doing that, this one continues in its
-    /// place.
+    /// Downloads the missing records of a pinned file, taking over from any task that is already
+    /// downloading it.
     async fn complete(
         self,
         key: Key,
@@ -567,7 +624,11 @@ impl<'a> Pins<'a> {
         Err(PinError::NotPinned)
     }
 
-    /// Makes one attempt to complete a file, and records its result. `None` if it was cancelled.
+    /// Makes one attempt to complete a file, and saves the outcome in the store.
+    ///
+    /// Returns `None` if another task cancelled the attempt, or if the lease no longer belongs to
+    /// the file. Otherwise the inner result is the outcome of the download. The outer error means
+    /// that the file's state could not be read or saved.
     async fn download(
         self,
         key: Key,
@@ -583,6 +644,7 @@ impl<'a> Pins<'a> {
         let Some(file) = file.filter(|file| file.lease == id) else {
             return Ok(None);
         };
+
         let attempt = async {
             if self.node.is_member() {
                 self.maintain(key, file, &lease, progress).await
@@ -596,6 +658,9 @@ impl<'a> Pins<'a> {
             () = lease.cancelled() => return Ok(None),
             result = self.detached(key, id) => return result.map(|()| None),
         };
+
+        // Save the outcome, unless the database has lost commits during the attempt. In that case,
+        // records that were reported as stored may be missing.
         let recorded = downloaded
             .as_ref()
             .copied()
@@ -609,6 +674,7 @@ impl<'a> Pins<'a> {
             })
             .await?;
         self.node.files_state().on_pin_changed(key);
+
         Ok(Some(
             downloaded
                 .map(drop)
@@ -616,7 +682,8 @@ impl<'a> Pins<'a> {
         ))
     }
 
-    /// Outside a network of members, brings back the records of a file whose pin was restored.
+    /// If the file's pin was just restored, revives the local records that expired while it was
+    /// removed, so that the download finds them. Not used by members.
     async fn revive(self, key: Key, lease: &Lease<'_>) -> Result<(), NodeError> {
         let is_restored = self
             .node
@@ -625,6 +692,7 @@ impl<'a> Pins<'a> {
         if !is_restored.await? {
             return Ok(());
         }
+
         lease.revive().await?;
         let revived = self.node.internals().storage().update_meta(move |meta| {
             UNRETAINED.remove(meta, [key]);
@@ -650,7 +718,8 @@ impl<'a> Pins<'a> {
         let _ = recorded.await;
     }
 
-    /// Waits until a file has lost a lease, for example because another member has removed its pin.
+    /// Waits until `lease` no longer belongs to the file, for example because another member has
+    /// removed its pin.
     async fn detached(self, key: Key, lease: LeaseId) -> Result<(), NodeError> {
         let mut changes = self.changes();
         loop {
@@ -675,9 +744,9 @@ impl<'a> Pins<'a> {
 /// How an edit reaches the store.
 #[derive(Clone, Copy)]
 enum Queue {
-    /// It shares its commit with other writes.
+    /// The edit is committed in a batch with other writes.
     Writes,
-    /// It is tried also on a full disk.
+    /// The edit is committed on its own, and is attempted even if the disk is full.
     Removals,
 }
 

@@ -156,6 +156,11 @@ impl<'a> Files<'a> {
     }
 }
 
+/// Splits the input into chunks, and stores the chunks and the index tree above them.
+///
+/// Reading and storing overlap. If a file has several chunks, its records may first get a short,
+/// provisional TTL, so that a failed upload soon frees its space. The requested TTL is then applied
+/// once the whole file is stored.
 pub(super) async fn store<C: ChunkStore>(
     chunks: &C,
     plan: Plan,
@@ -179,7 +184,9 @@ pub(super) async fn store<C: ChunkStore>(
     let mut at_end = false;
     let mut unchecked_size = options.size;
     let mut shortage = None;
+
     loop {
+        // If the size is known in advance, check once whether the file fits into the network.
         if let Some(first) = chunker.queue.front()
             && let Some(size) = unchecked_size.take()
             && chunker.is_long()
@@ -188,15 +195,20 @@ pub(super) async fn store<C: ChunkStore>(
             shortage = capacity
                 .and_then(|available| Shortage::new(chunker.counted_bytes(size), available));
         }
+
+        // Start puts for the queued records until the window is full.
         let is_provisional = chunker.is_long() && upload.is_provisional();
         while in_flight.len() < window.size() {
-            // The rest of the file fits, but takes no space until all records before it were found.
+            // A file that seems too large can still fit if enough of its records already exist.
+            // Once `excess` reaches zero, the rest fits, provided that the existence checks in
+            // flight succeed. Wait for them before using any new space.
             if shortage.is_some_and(|shortage| shortage.excess == 0) {
                 if !in_flight.is_empty() {
                     break;
                 }
                 shortage = None;
             }
+
             let Some(job) = chunker.queue.pop_front() else {
                 break;
             };
@@ -205,6 +217,7 @@ pub(super) async fn store<C: ChunkStore>(
                     .excess
                     .saturating_sub(counted_bytes(job.bytes.len() as u64));
             }
+
             let put = if is_provisional {
                 upload.provisional_options()
             } else {
@@ -219,10 +232,13 @@ pub(super) async fn store<C: ChunkStore>(
                     .await
             });
         }
+
         if at_end && in_flight.is_empty() {
             break;
         }
-        // A TTL extension needs all queued records to be stored, so reading pauses when one is due.
+
+        // A slow upload must extend the provisional TTL before it runs out. Only stored records can
+        // be extended, so stop reading and let the puts in flight finish first.
         let is_due = is_provisional && upload.due <= tokio::time::Instant::now();
         if is_due && in_flight.is_empty() {
             upload
@@ -233,6 +249,8 @@ pub(super) async fn store<C: ChunkStore>(
                 .await?;
             continue;
         }
+
+        // Backpressure: read more input only when the queue is empty and the window has room.
         let may_read =
             !at_end && !is_due && in_flight.len() < window.size() && chunker.queue.is_empty();
         let free_bytes = chunker.free_bytes();
@@ -257,6 +275,7 @@ pub(super) async fn store<C: ChunkStore>(
             () = tokio::time::sleep_until(upload.due), if is_provisional && !is_due => {}
         }
     }
+
     let is_provisional = chunker.is_long() && upload.is_provisional();
     let put = if is_provisional {
         upload.provisional_options()
@@ -265,7 +284,9 @@ pub(super) async fn store<C: ChunkStore>(
     };
     let unindexed = chunker.unindexed();
     let mut last_indexes = Vec::new();
-    // One index node per level remains, and all their children are stored.
+
+    // Store the last index node of each level, ending with the root. All their children are stored
+    // by now.
     for node in chunker.builder.finish() {
         let (job, stored) = Job::index(node)
             .store(chunks, plan, put, options.put.ttl_or_default())
@@ -274,11 +295,14 @@ pub(super) async fn store<C: ChunkStore>(
         tally.add(stored.replicas);
         progress(file.add(&job, stored));
     }
+
+    // The file is complete, so replace the provisional TTL with the requested TTL.
     if is_provisional {
         file.expires = chunks.environment().now() + options.put.ttl_or_default();
         tally = upload.finish(unindexed, last_indexes).await?;
         file.requests += upload.requests;
     }
+
     file.replicas = tally.weakest;
     file.fewest_replicas = tally.min;
     file.mean_replicas = tally.sum as f64 / tally.records as f64;

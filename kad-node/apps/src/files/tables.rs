@@ -14,11 +14,11 @@
 //! no task uses it, also after a crash: the DHT then stops republishing the records that no other
 //! file needs. So the cost of an operation depends on its own file, and no body is read.
 //!
-//! A file that loses its last pin keeps its lease while a removal can be undone (`removals.rs`). That
-//! lease is *set aside*: its records end, but their bytes are protected.
+//! A file that loses its last pin keeps its lease while the removal can be undone (`removals.rs`).
+//! The lease is *set aside*: its records can expire, but their data is protected from deletion.
 //!
-//! Among members, a lease lists all records of its file, and the store *retains* those that it holds
-//! or gets later.
+//! In a network of members, a lease lists all records of its file. The store *retains* the listed
+//! records that it holds or receives later, which keeps them from expiring.
 
 pub(crate) mod additions;
 pub(crate) mod leases;
@@ -45,7 +45,7 @@ pub(crate) const PINS_BY_KEY: Table<2> = Table::new("pinned/");
 /// The pinned files by key.
 pub(crate) const FILES: Table<1, FileRow> = Table::new("file/");
 
-/// The pinned files of which this node lacks records.
+/// The pinned files whose records still have to be downloaded or checked.
 pub(crate) const INCOMPLETE: Table<1, Attempts> = Table::new("incomplete/");
 
 /// The files without a pin whose leases are set aside.
@@ -59,14 +59,14 @@ pub(crate) const UNRETAINED: Table<1> = Table::new("unretained/");
 /// record.
 pub(crate) const NAMES: Table<1, NameRow> = Table::new("name/");
 
-/// The tag of a name of this node, and the file of its latest put that has made all replicas.
+/// For each of this node's names, its tag and the file of its latest fully replicated put.
 pub(crate) const REPLICATED: Table<2> = Table::new("safe/");
 
-/// Rows that one read or one commit handles.
+/// The number of rows to process per read or commit.
 pub(crate) const PAGE_SIZE: usize = 1024;
 
-/// The bytes of a label by which pins are sorted. In a tag, 8 bytes of a hash of the reason follow
-/// them, and then 8 bytes of a hash of the owner.
+/// How many leading bytes of a label are used to sort pins. A tag consists of these bytes, 8 bytes
+/// of the reason's hash, and 8 bytes of the owner's hash.
 const SORTED_BYTES: usize = 16;
 const REASON_BYTES: usize = SORTED_BYTES + 8;
 
@@ -84,7 +84,7 @@ pub(crate) struct PinRow {
     pub(crate) since: u64,
     /// The version number of a name.
     pub(crate) version: Option<u64>,
-    /// How often a followed name had begun again at a lower number before this version.
+    /// How many times a followed name's numbering had restarted before this version.
     pub(crate) restarts: u32,
 }
 
@@ -94,7 +94,7 @@ pub(crate) struct NameRow {
     /// The name with its owner.
     #[serde(with = "as_text")]
     pub(crate) name: Name,
-    /// The number of versions that stay pinned of another node's name; `None` keeps all.
+    /// How many versions of another node's name to keep pinned. `None` keeps them all.
     pub(crate) follower_keep: Option<u16>,
     /// When the record of the newest version of another node's name expires, as Unix time in seconds.
     /// No earlier version is valid after that.
@@ -117,7 +117,7 @@ pub(crate) enum Reason {
 pub(crate) struct FileRow {
     #[serde(with = "as_text")]
     pub(crate) lease: LeaseId,
-    /// `None` until the file was complete.
+    /// The size of the file, or `None` if it is not known yet.
     pub(crate) bytes: Option<u64>,
     /// Whether this member holds only its share of the chunks.
     pub(crate) is_partial: bool,
@@ -186,7 +186,7 @@ impl Reason {
         Key::from_bytes(tag)
     }
 
-    /// The bytes with which the tags of all owners begin.
+    /// The prefix shared by all tags with this reason, regardless of their owner.
     pub(crate) fn prefix(&self) -> [u8; REASON_BYTES] {
         let (kind, text) = match self {
             Self::Label(label) => (0, label.clone()),
@@ -201,7 +201,7 @@ impl Reason {
     }
 }
 
-/// An owner as a part of the key of a row.
+/// Hashes an owner for use in a row key.
 fn owner_key(owner: Option<&NameOrId>) -> Key {
     let text = owner.map(NameOrId::to_string).unwrap_or_default();
     Key::from_bytes(blake3::hash(text.as_bytes()).into())
@@ -233,8 +233,8 @@ pub(crate) fn set_replicated(
     Ok(())
 }
 
-/// Gives a file a lease in place of its old one. `bytes` is its size if the lease has all records.
-/// The same commit must leave the file with a pin.
+/// Assigns a lease to a file, replacing any previous lease. `bytes` is the file's size if the lease
+/// has all its records. The file must have a pin by the end of the same commit.
 pub(crate) fn attach(
     meta: &mut Meta<'_>,
     key: Key,
@@ -314,7 +314,7 @@ pub(crate) fn end_attempt(
                     ..file
                 },
             );
-            // The file was added again during the attempt.
+            // If the file was added again during the attempt, leave it marked as incomplete.
             if UNRETAINED.get(meta, [key])?.is_none() {
                 INCOMPLETE.remove(meta, [key]);
             }
@@ -376,7 +376,7 @@ pub(crate) fn is_pinned_alone(meta: &Meta<'_>, record: &Record) -> Result<bool, 
     Ok(true)
 }
 
-/// The store has dropped a damaged or denied record. Its files become incomplete.
+/// Marks the files that use a record as incomplete after the store has dropped the record.
 pub(crate) fn on_lost(meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError> {
     if slot.kind != Kind::Immutable {
         return Ok(());

@@ -123,7 +123,7 @@ impl Adoption<'_> {
         store.flush()
     }
 
-    /// Keeps, replaces or removes one signed record.
+    /// Migrates one signed record to the new network: keeps it, signs it again, or removes it.
     fn convert(
         &self,
         store: &mut Store,
@@ -132,10 +132,13 @@ impl Adoption<'_> {
     ) -> Result<(), StoreError> {
         let (raw, ttl) = match store.reader().get(slot) {
             Ok(Some(stored)) => (stored.raw, stored.lease_ttl),
-            // The scrub handles damage.
+            // Leave damaged records to the scrub.
             Ok(None) | Err(StoreError::Corrupt { .. }) => return Ok(()),
             Err(error) => return Err(error),
         };
+
+        // Keep a record that is valid in the new network, unless this node signed it with a key
+        // that it no longer uses.
         let is_own = raw.author().as_ref().map(NodeId::from_public_key) == old_id;
         let has_old_key = is_own && old_id != Some(self.file.certificate().id());
         if !has_old_key
@@ -145,25 +148,30 @@ impl Adoption<'_> {
         {
             return Ok(());
         }
+
         store.stop_republishing(slot, true)?;
         let is_name = slot.kind == Kind::Signed
             && store
                 .reader()
                 .read_meta(|meta| self.pins.is_name(meta, slot.key))?;
         store.remove(slot)?;
-        // Members need neither peer records nor signed records for names.
+
+        // Decide whether to sign the record again, and with which TTL. Peer records and the records
+        // of names are dropped, because members do not use them.
         let is_obsolete = is_name || slot.kind == Kind::Signed && raw.salt().is_empty();
         let now = self.environment.now();
         let lease_ttl = ttl.filter(|_| is_own && !is_obsolete && !raw.is_tombstone());
         let ttl = match lease_ttl {
             Some(ttl) => ttl.min(self.rules.max_ttl),
-            // No writer would restore a permanent pair, and each node that moves signs its replica.
+            // No node republishes a permanent pair, so each migrating node signs its own replica to
+            // keep the pair alive.
             None if raw.end() == UnixTime::NEVER => Duration::MAX,
             None if raw.expiry() == UnixTime::NEVER => {
                 Duration::from_secs(raw.end().secs_since(now)).min(self.rules.max_ttl)
             }
             None => return Ok(()),
         };
+
         if let Ok(record) = sign_again(&raw, self.file.keypair(), ttl, self.rules, now) {
             let put = match lease_ttl {
                 Some(_) => Put::leased(&record, now),
@@ -174,6 +182,7 @@ impl Adoption<'_> {
                 return Ok(());
             }
         }
+
         tracing::warn!(key = %slot.key,
             "a signed record exceeds the limits of the new network or of the store, and was \
              dropped");

@@ -101,6 +101,7 @@ impl Builder {
         let config = Arc::new(self.core_config(initial_mode)?);
         let environment = self.environment.clone();
         let seed = u64::from_le_bytes(environment.random());
+
         store.record_identity().await;
         let OpenStore {
             storage,
@@ -121,6 +122,8 @@ impl Builder {
         let (network_kind_sender, network_kind) = watch::channel(config.network_kind);
         let repair_bytes = Arc::new(AtomicU64::new(0));
         let subnet_stats = Arc::new(SubnetStats::default());
+
+        // Load the peers that were saved by the previous run.
         let load = move |saved: &_| {
             (
                 saved_contacts::load_storing_nodes(saved, &network),
@@ -132,17 +135,22 @@ impl Builder {
         let link_connections = quic.as_ref().and_then(|quic| quic.link_connections());
         let links_peers = link_connections.is_some();
         if self.closed_network.is_some() || config.network_kind == kad_core::NetworkKind::Cluster {
-            // Storing nodes are saved at each change, and contacts only every few minutes.
+            // Also rejoin through the saved storing nodes. That list is saved on every change, so
+            // it can be newer than the contacts, which are saved only every few minutes.
             for node in &storing_nodes {
                 recent_contacts.push(Contact::clone(&node.contact));
             }
         }
+
         let supervisor_events = events.subscribe();
         let startup = Startup {
             table_state: table_state.clone(),
             join: join.clone(),
         };
         let engine = DriverHandle::new(command_sender, Some(startup));
+
+        // Set up both sides of watches: `watchers` serves the watches of peers, and `subscriptions`
+        // runs the watches of this node.
         let feed = || ChangeFeed::new(storage.clone(), reader.clone(), environment.clone());
         let limits = self.effective_quic_limits();
         let watchers = Watchers {
@@ -154,10 +162,13 @@ impl Builder {
             connections: limits.connections,
         };
         let subscriptions = Subscriptions::new(feed(), &limits);
+
         let signers: Arc<[Keypair]> = [keypair.clone()]
             .into_iter()
             .chain(self.signers.clone())
             .collect();
+
+        // Register the built-in call protocols alongside the application's handlers.
         let holdings = HoldingsServer {
             reader: reader.clone(),
             storage: storage.clone(),
@@ -184,12 +195,16 @@ impl Builder {
             });
         }
         let handlers = Arc::new(Handlers::new(&handlers, gate.clone()));
-        // Holders can be dialled, so only the handlers of the application need a path through NATs.
+
+        // Accept calls over NAT-traversing connections only if the application has handlers. The
+        // built-in protocols are served by replica holders, which can be dialled directly.
         if let Some(quic) = quic.as_ref().filter(|_| !self.handlers.is_empty()) {
             let serving =
                 call_streams::serve(quic, handlers.clone(), codec.clone(), environment.clone());
             tasks.spawn_finite("calls", serving);
         }
+
+        // Start the driver, which owns the state machine and performs its I/O.
         let driver = tokio::spawn(Driver::run(DriverParts {
             machine: Kademlia::new(id, with_query_reserve(&config), seed, clock.now())
                 .with_storing_nodes(storing_nodes)
@@ -226,6 +241,7 @@ impl Builder {
             repair_postponed(policy.postponed(), engine.downgrade()),
         );
 
+        // Start the background tasks that join the network and keep the node reachable.
         let connectivity = Connectivity {
             builder: &self,
             keypair: &keypair,
@@ -245,10 +261,12 @@ impl Builder {
             let adding = mesh::add_connected_peers(connections, engine.downgrade(), id);
             tasks.spawn("connected members", adding);
         }
+
         let local_network = connectivity.watch_local_network();
         connectivity.join(&local_network, &saved, events.subscribe(), join_sender);
         connectivity.follow_external_name();
         connectivity.follow_reachability(mode_sender);
+
         let publisher = if links_peers {
             None
         } else {
@@ -277,6 +295,7 @@ impl Builder {
             saved: saved.clone(),
         };
         let running = supervisor.start(driver, supervisor_events, local_network);
+
         let inner = Inner {
             engine,
             local: transport.local(),
@@ -342,6 +361,7 @@ impl Builder {
         if let Some(id) = self.duplicate_type {
             return Err(SpawnError::DuplicateType(id));
         }
+
         let mut config = Config::for_network(&self.parameters);
         config.optional_classes = self.types.classes();
         config.client_mode = mode == Mode::Client;
@@ -350,16 +370,19 @@ impl Builder {
         config.network_kind = self.network_kind.unwrap_or_default();
         config.adopts_network_kind =
             !self.is_kind_declared && (self.mode == crate::ModePolicy::Client || !self.stores);
+
         if config.network_kind.is_trusted() {
-            // The machines of a cluster often share a subnet.
+            // Disable the per-subnet limits, because trusted machines often share a subnet.
             config.table.subnets = SubnetLimits::NONE;
         }
         if self.gate.has_rule() {
-            // The first request to a peer waits for the rules of both ends.
+            // The first request to a peer waits for the admission rules at both ends, so allow time
+            // for both.
             let timeouts = &mut config.tuning.timeouts;
             timeouts.initial += 2 * RULE_DEADLINE;
             timeouts.cap = timeouts.cap.max(timeouts.initial);
         }
+
         if config.k != usize::from(self.parameters.k) {
             return Err(SpawnError::Parameters("k must be 1 to 32"));
         }
@@ -368,6 +391,8 @@ impl Builder {
                 "the replicas of a chunk must be 1 to k",
             ));
         }
+
+        // Apply `tune` last, and reject changes to settings that have their own builder method.
         if let Some(tune) = &self.tune.0 {
             let reserved = |config: &Config| {
                 (
@@ -387,6 +412,7 @@ impl Builder {
                 ));
             }
         }
+
         Ok(config)
     }
 }

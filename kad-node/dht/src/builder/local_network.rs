@@ -88,9 +88,10 @@ impl LocalNetwork {
     /// Starts the configured tasks, except mDNS.
     pub(super) fn start(builder: &Builder, quic: &Arc<QuicTransport>, tasks: &Tasks) -> Self {
         let listen = &builder.listen;
-        // A socket of the application uses no interface.
+        // There are no interfaces to watch on loopback, or if the application supplies the socket.
         let uses_interfaces = builder.socket.is_none() && !is_loopback(listen);
         let interfaces = uses_interfaces.then(|| Interfaces::watch(listen, tasks));
+
         #[cfg(feature = "port-mapping")]
         let mapping = match (&interfaces, &builder.external_address) {
             (Some(interfaces), None) if builder.port_mapping && builder.nat => {
@@ -106,6 +107,8 @@ impl LocalNetwork {
             }
             _ => None,
         };
+
+        // Forward network changes and port mappings to the transport.
         let reporter = interfaces.as_ref().map(|interfaces| {
             let mapped = closed();
             #[cfg(feature = "port-mapping")]
@@ -126,6 +129,7 @@ impl LocalNetwork {
             let changes = interfaces.changes.clone();
             tasks.spawn("local network", report(addresses, changes, mapped, notify))
         });
+
         Self {
             interfaces,
             reporter,

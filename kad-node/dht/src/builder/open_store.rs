@@ -61,18 +61,20 @@ impl Builder {
     }
 
     /// Opens the store, starts its writer, and removes records on the deny list. `node` is `None`
-    /// if the key of the node ends with its process.
+    /// if the node has an ephemeral key.
     pub(super) async fn open_store(
         &mut self,
         node: Option<NodeId>,
         saved: Arc<SavedState>,
         applications: &Applications,
     ) -> Result<OpenStore, SpawnError> {
-        // Invalid settings must not leave a claim behind.
+        // Validate the settings first, so that an invalid configuration does not leave the store
+        // claimed.
         let config = self.core_config(Mode::Server)?;
         let network = self.standalone_key.is_none().then(|| self.network_id());
         let identity = Identity { node, network };
         let rules = self.rules();
+
         let deny_list = self.deny_list.take().unwrap_or_default();
         let policy = Policy::new(
             self.validator.clone(),
@@ -84,6 +86,7 @@ impl Builder {
             .iter()
             .map(|application| application.clone() as Arc<dyn StoreHooks>)
             .collect();
+
         let file = match (&self.store.0, &saved.files) {
             (None, Some(files)) => Some(files.path(RECORDS_FILE)),
             _ => None,
@@ -99,7 +102,9 @@ impl Builder {
             move || builder.open_blocking(file, identity, &hooks, &rules)
         };
         let (store, calls) = self.environment.blocking(open).await??;
-        // The store closes its backend, and the builder must not keep it open.
+
+        // Drop the builder's reference to the backend, so that closing the store closes the
+        // backend.
         self.store.0 = None;
 
         let reader = store.reader();
@@ -113,12 +118,14 @@ impl Builder {
             hooks: hooks.clone(),
             environment: self.environment.clone(),
         };
-        // The writer begins by measuring its disk.
+
+        // Starting the writer can block, because it first measures the free disk space.
         let start = {
             let tasks = tasks.clone();
             move || Storage::start(parts, &tasks)
         };
         let storage = self.environment.blocking(start).await?;
+
         let removed = purge(
             &storage,
             &reader,
@@ -131,6 +138,7 @@ impl Builder {
         if removed > 0 {
             tracing::info!(removed, "records on the deny list were removed");
         }
+
         Ok(OpenStore {
             storage: Arc::new(storage),
             reader,

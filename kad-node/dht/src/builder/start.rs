@@ -73,6 +73,8 @@ impl Builder {
         })
     }
 
+    /// Resolves the remaining defaults, opens the store, binds the QUIC transport, and starts the
+    /// node.
     async fn start_quic(mut self, applications: Applications) -> Result<Node, SpawnError> {
         let has_lasting_key = self.keypair.is_some() || self.data.is_some();
         let data = self.data.clone();
@@ -87,12 +89,16 @@ impl Builder {
             Ok::<_, SpawnError>((files, keypair))
         };
         let (files, keypair) = self.environment.blocking(open_directory).await??;
+
+        // With a socket supplied by the application, disable the features that use the host's
+        // network directly.
         if let Some(socket) = &self.socket {
             self.listen = vec![socket.local_addr()];
             self.mdns = Mdns::Off;
             self.port_mapping = false;
             self.mainline = MainlineSettings::default();
         }
+
         let network = self.network_id();
         let saved = self.saved_state(files).await?;
         let contacts = self
@@ -103,17 +109,22 @@ impl Builder {
             .flat_map(|contact| contact.address.sockets())
             .copied()
             .collect();
+
         let mut bootstrap = BootstrapAddresses::resolve(&self.peers, &self.mainline).await;
         if let Some(address) = &self.external_address {
             address.resolve().await;
             bootstrap.is_incomplete |= address.socket().is_none();
         }
         self.check_ports(&bootstrap)?;
+
+        // Fill in the settings that were left open, from the defaults recorded by earlier runs and
+        // from the addresses of the peers.
         let mut recorded = self.with_saved(&saved, Recorded::open).await??;
         let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
         if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
             self.max_storage = recorded.max_storage(kind);
         }
+
         let has_default_listen = self.listen.is_empty();
         if has_default_listen {
             self.listen = DEFAULT_LISTEN.into();
@@ -131,6 +142,7 @@ impl Builder {
         } else {
             Scope::Any
         };
+
         let gate = self.open_gate(keypair.node_id(), &saved).await?;
         let mut config = QuicConfig {
             gate: gate.clone(),
@@ -139,7 +151,9 @@ impl Builder {
             nat: self.nat_config(scope, !contacts.is_empty()),
             ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
         };
-        // Only the owner of the store may use its id in the network.
+
+        // Open the store before binding, because only the process that owns the store may use its
+        // node id in the network.
         let store = self
             .open_store(
                 has_lasting_key.then(|| keypair.node_id()),
@@ -147,6 +161,7 @@ impl Builder {
                 &applications,
             )
             .await?;
+
         let bound = if has_default_listen {
             bind_default(&mut config, self.default_port)
         } else {
@@ -155,13 +170,15 @@ impl Builder {
         let transport = match bound {
             Ok(transport) => Arc::new(transport),
             Err(error) => {
-                // The next start should find the store released.
+                // Release the store, so that the next start does not find it still claimed.
                 store.storage.close().await;
                 return Err(error);
             }
         };
         self.listen = config.listen;
-        // A start that fails at a wrong listening address records nothing.
+
+        // Record the network kind only after binding, so that a start with a wrong listen address
+        // does not affect later starts.
         if let Some(kind) = kind_to_record {
             let storage = store.storage.clone();
             let record = move |saved: &SavedState| {
@@ -170,6 +187,7 @@ impl Builder {
             };
             self.with_saved(&store.saved, record).await?;
         }
+
         if let Some(address) = self.external_socket() {
             transport.reachability().set_mapped(vec![address]);
         }

@@ -84,6 +84,7 @@ impl Joiner {
     ) {
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let mut next_warning = Instant::now();
+
         loop {
             let mut was_contacted = false;
             let relays = self.relays();
@@ -101,12 +102,15 @@ impl Joiner {
                 Err(error) => {
                     let has_dialled = error != JoinError::NoBootstrapNodes;
                     let delay = backoff.next_delay();
-                    // Early attempts add no lines to the log.
+
+                    // Warn at most once per backoff delay, even if attempts are triggered early.
                     if has_dialled && next_warning <= Instant::now() {
                         next_warning = Instant::now() + delay;
                         warn_of(&error, delay);
                     }
                     self.report_failure(error);
+
+                    // Wait out the delay, unless something happens that justifies an earlier retry.
                     let is_early = tokio::select! {
                         // Another node may contact this one before the next attempt.
                         contacted = timeout(delay, self.wait_for_contact()) => match contacted {
@@ -121,24 +125,29 @@ impl Joiner {
                             continue;
                         }
                     };
-                    // The next attempt uses the new contact, and the bootstrap nodes as well.
+
+                    // An early retry dials the bootstrap nodes again, in addition to any new
+                    // contact, so keep a minimum delay between attempts.
                     if is_early && has_dialled {
                         sleep(MIN_RETRY_DELAY).await;
                     }
                     continue;
                 }
             }
+
             backoff.reset();
             next_warning = Instant::now();
             self.state.send_replace(JoinState::Joined);
             self.set_bootstrap_failed(false);
             if was_contacted {
-                // The first contact may belong to a network that already exists. If this lookup
-                // fails, the next bucket refresh replaces it.
+                // The peer that contacted this node may belong to an existing network, so look up
+                // the local id to find neighbours. If that fails, the next bucket refresh finds
+                // them.
                 let target = self.transport.local().id.to_key();
                 let _: Result<outcome::Closest<_>, _> =
                     self.engine.ask(Command::FindNode { target }).await;
             }
+
             if !self.wait_for_rejoin(&mut network_changes).await {
                 return;
             }
@@ -245,14 +254,16 @@ impl Joiner {
         }
     }
 
-    /// Dials only a few nodes before the reachability check, as dialled nodes cannot contribute to
-    /// it.
+    /// Makes one attempt to join through the bootstrap nodes and the recent contacts.
     async fn attempt(&self, check: &mut Option<ReachabilityCheck>) -> Result<(), JoinError> {
         let recent = self.recent_contacts.latest_first();
         let has_recent = !recent.is_empty();
         if self.bootstrap.peers.is_empty() && !has_recent {
             return Err(JoinError::NoBootstrapNodes);
         }
+
+        // Dial only a few nodes before the reachability check, because a node that was already
+        // dialled cannot prove that this node is reachable.
         let parallel = if check.is_some() {
             INITIAL_BOOTSTRAP_DIALS
         } else {
@@ -266,6 +277,7 @@ impl Joiner {
                 lookup: None,
             });
         }
+
         if let Some(check) = check.take() {
             check.run(&self.transport, &round.contacts, &recent).await;
             round.dial(MAX_DIALS, true).await;
@@ -276,10 +288,13 @@ impl Joiner {
 
         let first_pong = self.ping(&contacts);
         if self.adopts_network_kind {
-            // Operations begin after the join, and their quorums depend on the kind.
+            // Learn the network kind from a pong before the join completes, because the quorums of
+            // all operations depend on it.
             first_pong.await;
         }
 
+        // A bootstrap node that has completed a handshake is running, so keep retrying if it is
+        // slow.
         let retry_duration = if contacts.is_empty() {
             Duration::ZERO
         } else {

@@ -107,6 +107,7 @@ impl PeerRecordPublisher {
         }
     }
 
+    /// Publishes this node's peer record when it changes or is due, until it is withdrawn.
     async fn run(
         mut self,
         mut withdrawals: mpsc::Receiver<oneshot::Sender<()>>,
@@ -115,11 +116,12 @@ impl PeerRecordPublisher {
         let mut last_record = None;
         let mut last_version = 0;
         let mut schedule = Schedule::new(self.min_interval);
+
         loop {
             let wanted = to_publish(&self.reachability.borrow_and_update());
-            // Without addresses to publish, the last record is neither changed nor republished: its
-            // addresses may be useful until it expires, while an empty record means that the node
-            // has stopped.
+            // If there are no addresses to publish, leave the last record alone. Its addresses may
+            // be useful until it expires, whereas an empty record would mean that the node has
+            // stopped.
             schedule.set_changed(wanted.is_some() && wanted != last_record, Instant::now());
             let has_joined = *self.join.borrow_and_update() == JoinState::Joined;
             let due = schedule.due().filter(|_| has_joined && wanted.is_some());
@@ -127,6 +129,7 @@ impl PeerRecordPublisher {
                 sleep_until(due?).await;
                 wanted
             };
+
             tokio::select! {
                 biased;
                 withdrawal = withdrawals.recv() => {

@@ -135,6 +135,7 @@ struct Mapper<R> {
 }
 
 impl<R: Router> Mapper<R> {
+    /// Requests and renews the port mapping until the node stops, then removes the mapping.
     async fn run(
         mut self,
         mut network_changes: watch::Receiver<()>,
@@ -144,13 +145,14 @@ impl<R: Router> Mapper<R> {
         let now = || clock.now().monotonic;
         let mut schedule = Schedule::new(now());
         let mut last_error = None;
+
         loop {
             tokio::select! {
                 biased;
                 _ = &mut stopped => break,
                 Ok(()) = network_changes.changed() => {
                     if self.router.network_changed().await {
-                        // The mapping may have expired during a sleep.
+                        // Renew now, because the mapping may have expired while the machine slept.
                         schedule.due = now();
                     } else {
                         self.clear();
@@ -160,7 +162,9 @@ impl<R: Router> Mapper<R> {
                 }
                 () = tokio::time::sleep(schedule.due.since(now())) => {}
             }
-            // Not cancelled by a shutdown, as a mapping that is granted meanwhile must be removed.
+
+            // This request is outside the `select!` so that a shutdown cannot cancel it. The router
+            // might still grant the mapping, which then has to be removed.
             match self.map().await {
                 Ok(Granted {
                     external,
@@ -177,7 +181,8 @@ impl<R: Router> Mapper<R> {
                     if !schedule.refused(now()) {
                         self.clear();
                     }
-                    // Most networks have no such router, so log each reason only once.
+
+                    // Most networks do not support port mapping, so do not repeat the same message.
                     if last_error.as_ref() != Some(&error) {
                         tracing::info!(reason = ?error, "no port mapping is available");
                         last_error = Some(error);
@@ -185,6 +190,7 @@ impl<R: Router> Mapper<R> {
                 }
             }
         }
+
         self.mapped.send_replace(None);
         self.router.unmap().await;
     }

@@ -153,7 +153,8 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Runs until shutdown, and returns the state machine for its contacts.
+    /// Runs the event loop until shutdown. Returns the state machine, so that the caller can save
+    /// its contacts.
     pub(crate) async fn run(parts: DriverParts) -> Kademlia<NodeAddress> {
         let (completions, mut completed) = mpsc::channel(MAX_COMPLETIONS);
         let (inbound, mut incoming) = mpsc::channel(MAX_INBOUND);
@@ -175,12 +176,14 @@ impl Driver {
             requester: Source::UNKNOWN,
             own_id_dialled: None,
         };
+
         let mut commands = Vec::with_capacity(BATCH_SIZE);
         let mut results = Vec::with_capacity(BATCH_SIZE);
         let mut requests = Vec::with_capacity(BATCH_SIZE);
         let mut timer = pin!(sleep_until(driver.deadline));
         let mut restrictions = driver.parts.rpc.gate.restrictions();
-        // The saved storing nodes may be banned.
+
+        // Apply the bans once at startup, because a saved storing node may be banned.
         restrictions.mark_changed();
         let mut join = driver.parts.join.clone();
         driver.feed(Input::SetJoining { is_joining: true });
@@ -191,7 +194,7 @@ impl Driver {
         while running {
             tokio::select! {
                 biased;
-                // First, so that no later command uses a peer that is banned.
+                // Apply new bans first, so that no later command uses a banned peer.
                 Ok(()) = restrictions.changed() => driver.exclude_peers(),
                 _ = completed.recv_many(&mut results, BATCH_SIZE) => {
                     for completion in results.drain(..) {
@@ -199,7 +202,9 @@ impl Driver {
                     }
                 }
                 () = &mut timer => {
-                    // Postpone each timeout only once, or a busy machine would have no timeouts.
+                    // If the timer fired very late, the process was stalled, and responses may
+                    // still be waiting to be decoded. Give them a moment before timing requests
+                    // out, but only once, or nothing would ever time out on a busy machine.
                     if catching_up.is_none() && timer.deadline().elapsed() > STALL_THRESHOLD {
                         catching_up = Some(Instant::now() + CATCH_UP_DELAY);
                     } else {
@@ -213,8 +218,8 @@ impl Driver {
                         running &= driver.execute(command);
                     }
                 }
-                // After the commands, which carry the bootstrap nodes of the attempt that has
-                // ended.
+                // This branch must come after the commands, so that the state machine receives the
+                // bootstrap nodes of a join attempt before it sees the attempt end.
                 Ok(()) = join.changed() => {
                     let is_joining = *join.borrow_and_update() == JoinState::Joining;
                     driver.feed(Input::SetJoining { is_joining });
@@ -226,6 +231,8 @@ impl Driver {
                     }
                 }
             }
+
+            // Re-arm the timer, since any input may have moved the state machine's deadline.
             let deadline = catching_up.map_or(driver.deadline, |until| driver.deadline.max(until));
             if timer.deadline() != deadline {
                 timer.as_mut().reset(deadline);

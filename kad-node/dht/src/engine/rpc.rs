@@ -108,6 +108,7 @@ impl Rpc {
         })?;
         let sent_bytes = frame.len();
 
+        // Attribute statistics to a subnet only if the address is proven to be the peer's.
         let source = if is_proven {
             Source::of(to)
         } else {
@@ -141,6 +142,7 @@ impl Rpc {
             let bytes = (sent_bytes + answer.frame.len()) as u64;
             self.repair_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
+
         let response = self
             .codec
             .decode_response(self.environment.now(), answer.frame, request);
@@ -151,15 +153,18 @@ impl Rpc {
             tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
             Failure::Malformed
         })?;
+
         self.addresses.filter(&to.address, response.contacts_mut());
         if let Some(contacts) = response.contacts_mut() {
-            // A peer that the rule has refused is judged again when it is asked.
+            // Drop client-only and banned peers. Keep a peer that only the admission rule has
+            // refused, because the rule is evaluated again when the peer is contacted.
             contacts.retain(|contact| match self.gate.access(contact) {
                 Some(Access::Client) => false,
                 Some(Access::Refused) => !self.gate.is_banned(contact),
                 Some(Access::Full) | None => true,
             });
         }
+
         if let Response::Fetched { records } = &response {
             self.on_received(records.iter());
         }
@@ -169,6 +174,7 @@ impl Rpc {
             Request::FindNode { peer_record, .. } => !peer_record,
             _ => false,
         };
+
         let mut filtering = pin!(self.policy.filter_response(response, &from));
         let response = match poll_immediate(&mut filtering).await {
             Some(response) => response,
@@ -178,6 +184,7 @@ impl Rpc {
                 filtering.await
             }
         };
+
         Ok(VerifiedResponse {
             confirmed_address,
             response,

@@ -155,13 +155,14 @@ impl Watchers {
         sender
     }
 
-    /// A peer has one waiting request, and a subnet has its quota of all. A dropped reply
-    /// answers *busy*.
+    /// Serves the long-poll requests of watching peers. Each peer can have one pending request, and
+    /// each subnet has a quota of the total. Dropping a reply answers *busy*.
     async fn run(self: Arc<Self>, mut requests: mpsc::Receiver<Inbound<NodeAddress, impl Reply>>) {
         let mut tasks = JoinSet::new();
         let mut waiting = HashMap::<NodeId, (Source, AbortHandle)>::new();
         let limit = self.connections.div_ceil(4);
         let mut next_warning = Instant::now();
+
         while let Some(Inbound {
             from,
             frame,
@@ -170,9 +171,12 @@ impl Watchers {
         {
             while tasks.try_join_next().is_some() {}
             waiting.retain(|_, (_, task)| !task.is_finished());
+
+            // A new request replaces the peer's pending request.
             if let Some((_, previous)) = waiting.remove(&from.id) {
                 previous.abort();
             }
+
             let source = Source::of(&from);
             if !is_within_quota(waiting.values().map(|(source, _)| *source), source, limit) {
                 if next_warning <= Instant::now() {
@@ -183,6 +187,7 @@ impl Watchers {
                 }
                 continue;
             }
+
             reply.defer();
             let watchers = self.clone();
             let id = from.id;
@@ -195,6 +200,7 @@ impl Watchers {
                     ),
                 };
                 match answer {
+                    // The peer may have lost access while its request was pending.
                     Ok(_) if watchers.gate.refuses(&from) => {}
                     Ok(frame) => reply.send(frame).await,
                     Err(error) => tracing::error!(%error, "a response could not be encoded"),

@@ -1,5 +1,8 @@
-//! Adds the address of this node to its announcements, and keeps it current in leased
-//! announcements.
+//! Adds this node's address to its provider announcements, and keeps that address up to date.
+//!
+//! The address is part of the signed payload, so republishing alone would keep announcing an old
+//! address. Whenever the address may have changed, a background task scans the announcements that
+//! this node republishes, and writes a new version of each outdated announcement.
 
 use std::time::Duration;
 
@@ -19,8 +22,8 @@ use crate::NodeError;
 use crate::connectivity::backoff::Backoff;
 use crate::node::{Node, PutOptions};
 
-/// The delay before leased announcements get a new address, as addresses change several times
-/// during a change of network. It doubles after failures, up to the maximum.
+/// The delay before announcements are updated, which lets the address settle after a network
+/// change. It doubles after each failure, up to the maximum.
 const MIN_ADDRESS_DELAY: Duration = Duration::from_secs(2);
 const MAX_ADDRESS_DELAY: Duration = Duration::from_secs(600);
 
@@ -33,8 +36,8 @@ fn signed_payload(address: Option<&NodeAddress>, payload: &[u8]) -> Bytes {
 }
 
 impl Node {
-    /// The payload that `provider` signs. For this node in server mode it includes the address,
-    /// which a few contacts are asked for.
+    /// Returns the payload for `provider` to sign. If the provider is this node and is in server
+    /// mode, the payload includes the node's external address, as observed by a few contacts.
     pub(super) async fn announced_payload(&self, provider: &Keypair, payload: &[u8]) -> Bytes {
         let address = if provider.public() == self.inner.keypair.public() {
             self.announced_address().await
@@ -52,21 +55,25 @@ impl Node {
         self.external_address().await
     }
 
-    /// Announces the leased announcements of this node again whenever its address may have changed.
-    /// Their republications then have the present address. Ends when the node stops.
+    /// Updates this node's leased announcements whenever its address may have changed, so that they
+    /// are republished with the current address. Runs until the node stops.
     pub(super) async fn keep_announcements_current(self) {
         let mut events = self.events();
         let mut mode = self.inner.mode.clone();
         let mut reachability = self.inner.reachability.clone();
         let mut backoff = Backoff::new(MIN_ADDRESS_DELAY, MAX_ADDRESS_DELAY);
         let mut has_contacts = false;
-        // A failed update is repeated, and the first contact causes the first update.
+
+        // Whether an update is needed. It is first set when the node gains a contact, and stays set
+        // after a failed update.
         let mut is_due = false;
+
         loop {
             if is_due {
                 self.inner.observed.clear();
                 sleep(backoff.next_delay()).await;
-                // The address may have changed once more.
+
+                // Clear the observed address again, because it may have changed during the delay.
                 self.inner.observed.clear();
                 match self.update_announcements().await {
                     Ok(()) => backoff.reset(),
@@ -77,6 +84,7 @@ impl Node {
                     }
                 }
             }
+
             let reachability_changed = async { reachability.as_mut()?.changed().await.ok() };
             is_due = tokio::select! {
                 () = self.stopped() => return,
@@ -96,12 +104,13 @@ impl Node {
         }
     }
 
-    /// Replaces the leased announcements of this node that lack its present address. Returns the
-    /// first error.
+    /// Rewrites the leased announcements that lack this node's current address. Continues after a
+    /// failed write, and returns the first error.
     async fn update_announcements(&self) -> Result<(), NodeError> {
         if self.inner.storage.stats().leased_bytes == 0 {
             return Ok(());
         }
+
         let mut result = Ok(());
         let mut address = None;
         let mut scan = Some(Scan::all(MAX_PAGE_RECORDS).due_by(UnixTime::from_secs(u64::MAX)));
@@ -111,17 +120,24 @@ impl Node {
                 .read_store(move |reader| announcements_of(own, reader, page))
                 .await?;
             scan = next;
+
+            // Finding the address can take requests to peers, so do it once, and only if it is
+            // needed.
             if !slots.is_empty() && address.is_none() {
                 address = Some(self.announced_address().await);
             }
             let address = address.as_ref().and_then(Option::as_ref);
-            // Contacts that do not answer now are no reason to drop the address of a server.
+
+            // If a server cannot learn its address because no contact answers, keep the old
+            // address.
             if address.is_none() && !self.is_client() {
                 continue;
             }
+
             for slot in slots {
                 match self.update_announcement(slot, address).await {
-                    // A refused announcement stays leased, and would fail at each attempt.
+                    // Do not retry a denied announcement. It stays leased, and would fail every
+                    // time.
                     Err(NodeError::Denied(_)) => {}
                     updated => result = result.and(updated),
                 }
@@ -135,7 +151,8 @@ impl Node {
         slot: Slot,
         address: Option<&NodeAddress>,
     ) -> Result<(), NodeError> {
-        // A running put may fail and end its lease, which this update would then take again.
+        // Retry later if a put of this announcement is running. That put may fail and end its
+        // lease, and this update would then bring the lease back.
         let is_writing = self
             .inner
             .engine
@@ -150,17 +167,20 @@ impl Node {
         else {
             return Ok(());
         };
+
         let old = stored.raw.as_bytes().slice_ref(stored.raw.value());
         let payload = signed_payload(address, &split_address::<NodeAddress>(&old, Scope::Any).1);
         if payload == old {
             return Ok(());
         }
+
         let issued = stored.raw.issued().unwrap_or_default();
         let ttl = Duration::from_secs(stored.raw.expiry().secs_since(issued));
         let now = self.now();
         let announcement = Announcement {
             key: slot.key,
-            // A concurrent put or withdrawal has the clock as its version, and so wins.
+            // Increment the version by just one, so that a concurrent put or withdrawal, whose
+            // version is a timestamp, wins over this update.
             version: stored.raw.version().saturating_add(1),
             issued: now,
             expiry: now + ttl,

@@ -265,6 +265,8 @@ impl Node {
     ) -> Result<Connection, ConnectError> {
         let Destination { id: peer, address } = peer.into();
         let connector = self.connector_for(peer)?;
+
+        // Nodes of a closed network maintain paths to each other, so no lookup is needed.
         if self.inner.is_linked {
             let known = self
                 .inner
@@ -280,9 +282,12 @@ impl Node {
             );
             return Ok(connector.transport.connect(peer, &record, protocol).await?);
         }
+
         if self.inner.gate.is_id_banned(peer) {
             return Err(quic::ConnectError::Excluded.into());
         }
+
+        // Try the cached peer record first. If the peer is unreachable, the record may be stale.
         let cached = connector.peer_records().get(&peer, Instant::now());
         if let Some(found) = &cached {
             match self.dial(connector, peer, found, &protocol).await {
@@ -293,9 +298,13 @@ impl Node {
             }
         }
         connector.peer_records().remove(&peer);
+
+        // Race a lookup of the peer against a ping to the first address that becomes known.
         let mut lookup = std::pin::pin!(self.resolve(peer));
         let mut ping = std::pin::pin!(self.ping_first_address(peer, address));
-        // A connected peer has answered lately, so it will most likely need no lookup.
+
+        // Give the ping a head start if the peer is still connected. The peer has answered
+        // recently, so the lookup is probably unnecessary.
         let early = match self.peers().path_to(peer) {
             Some(_) => timeout(PING_HEAD_START, &mut ping).await.ok(),
             None => None,
@@ -307,6 +316,9 @@ impl Node {
                 Either::Right((found, _)) => Either::Right(found),
             },
         };
+
+        // `Left` is the result of the ping, and `Right` the result of the lookup. If the first
+        // result does not help, fall back on the other.
         let found = match first {
             Either::Left(Some(contact)) => {
                 let found = KnownAddresses::at(contact);
@@ -327,6 +339,7 @@ impl Node {
                 _ => return Err(error),
             },
         };
+
         let connection = self.dial(connector, peer, &found, &protocol).await;
         if connection.is_err() {
             // Do not cache addresses that do not work.

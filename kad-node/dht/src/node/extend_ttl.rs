@@ -1,4 +1,6 @@
-//! Extends the TTLs of stored values by their keys, region by region.
+//! Extends the TTLs of stored immutable values by sending only their keys.
+//!
+//! As in a bulk write (`many.rs`), the keys are grouped into regions that share a lookup.
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::driver::MAX_BULK;
@@ -14,16 +16,17 @@ use crate::NodeError;
 pub struct Extended {
     /// The outcome for each distinct key, in any order.
     pub outcomes: Vec<(Key, Result<ReplicaCount, NodeError>)>,
-    /// Requests sent to other nodes, without those of failed queries.
+    /// Requests sent to other nodes, excluding the requests of failed queries.
     pub requests: u64,
 }
 
-/// Regions that are extended in parallel. Each has up to 2 k OFFERs in flight.
+/// The number of regions that are extended concurrently. Each has up to `2 * k` OFFER requests in
+/// flight.
 const PARALLEL_REGIONS: usize = 4;
 
 impl Node {
-    /// Extends the TTL of immutable values of one class. Holders that lack a value fetch it
-    /// from the others. A key succeeds by the same rule as a put with `options`.
+    /// Extends the TTLs of immutable values of one replica class. A holder that lacks a value
+    /// fetches it from the other holders. Each key needs the same quorum as a put with `options`.
     pub(crate) async fn extend_ttl(
         &self,
         mut keys: Vec<Key>,
@@ -33,6 +36,7 @@ impl Node {
     ) -> Result<Extended, NodeError> {
         keys.sort_unstable();
         keys.dedup();
+
         let bits = self.region_bits().await?;
         let region = |key: &Key| Prefix::new(key.to_limbs()[0], bits);
         let regions = keys.chunk_by(|one, other| region(one) == region(other));
@@ -40,9 +44,11 @@ impl Node {
             .flat_map(|keys| keys.chunks(MAX_BULK))
             .map(Vec::from)
             .collect();
+
         let mut batches = stream::iter(batches)
             .map(|batch| self.extend_batch(batch, replicas, expiry, options))
             .buffer_unordered(PARALLEL_REGIONS);
+
         let mut all = Extended::default();
         while let Some(extended) = batches.next().await {
             all.outcomes.extend(extended.outcomes);
@@ -51,7 +57,7 @@ impl Node {
         Ok(all)
     }
 
-    /// Repeats the query for keys that it has not tried. Each query settles at least its first key.
+    /// Extends the TTLs of keys in one region, repeating the query for any keys that it skipped.
     async fn extend_batch(
         &self,
         mut keys: Vec<Key>,
@@ -79,11 +85,15 @@ impl Node {
                     }
                 };
             extended.requests += u64::from(stats.requests);
+
             for (position, (key, placement)) in asked.into_iter().zip(placements).enumerate() {
+                // Retry a skipped key in the next query. The first key is never retried, which
+                // guarantees that the loop ends.
                 if placement.needs_lookup && position > 0 {
                     keys.push(key);
                     continue;
                 }
+
                 let outcome = if placement.needs_lookup {
                     Err(QueryError::Unanswered.into())
                 } else {

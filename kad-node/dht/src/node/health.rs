@@ -209,22 +209,21 @@ impl fmt::Display for HealthProblem {
 }
 
 impl Diagnostics<'_> {
-    /// Compares the records of this node with those of the other holders now, and starts to repair
-    /// what is missing.
+    /// Compares this node's records with the other replicas, and starts to repair what is missing.
     ///
-    /// The node is healthy if its records have their replicas on nodes that answer, two at
-    /// least, and nothing is left to fetch. A full node is replaced by the next one, and an
-    /// unreachable one counts until it is [forgotten](super::Cluster::forget). In an open network
-    /// the verdict covers what is left to fetch, and the node's leased records in up to 16 regions
-    /// of the key space.
+    /// The node is healthy if each of its records is fully replicated on reachable nodes, with at
+    /// least two replicas, and nothing is left to fetch. A full node is replaced in the replica set
+    /// by the next closest node, whereas an unreachable node keeps counting until it is
+    /// [forgotten](super::Cluster::forget). In an open network, the check covers what is left to
+    /// fetch, and the node's leased records in up to 16 regions of the key space.
     ///
-    /// With the applications, it covers each chunk of each pinned file, also the chunks that this
-    /// node does not hold. No chunk is read, so damage counts only once a read, the scrub or
-    /// `Pins::verify` has found it.
+    /// If the node runs the applications, the check also covers every chunk of every pinned file,
+    /// including chunks that this node does not hold. No chunk is read, so damage is reported only
+    /// after a read, the scrub or `Pins::verify` has found it.
     ///
-    /// If nothing is missing, the records of this node take a few round trips, whatever their number.
-    /// Each other pinned chunk adds 8 bytes for each of its holders. While a repair transfers records,
-    /// the check reports its progress after about 3 s.
+    /// If nothing is missing, checking this node's records takes a few round trips, however many
+    /// there are. A pinned chunk that is stored elsewhere adds 8 bytes of traffic per holder. If a
+    /// repair is transferring records, the check returns after about 3 s with the progress so far.
     ///
     /// # Errors
     /// [`NodeError::Stopped`]; [`NodeError::Query`] if too many queries are running.
@@ -232,7 +231,7 @@ impl Diagnostics<'_> {
     /// # Cancel safety
     /// Dropping the future does not stop the repair.
     pub async fn health(self) -> Result<Health, NodeError> {
-        // The other checks would wait for the store.
+        // Report an unresponsive store immediately, because the checks below would block on it.
         if self.node.inner.storage.is_unresponsive()
             && let Some(error) = self.node.local_store().error()
         {
@@ -240,8 +239,11 @@ impl Diagnostics<'_> {
                 ErrorChain(&error).to_string(),
             )));
         }
+
         let has_joined = timeout(CHECK_TIMEOUT, self.node.joined()).await.is_ok();
-        // The other checks may find the cause of this problem or error.
+
+        // An unhealthy application ends the check. A milder problem or an error is held back in
+        // `last_resort`, because the checks below may find its root cause.
         let mut last_resort = Ok(None);
         for application in &self.node.inner.applications {
             match application.before_health_check(self.node).await {
@@ -252,8 +254,12 @@ impl Diagnostics<'_> {
                 _ => {}
             }
         }
+
+        // Subscribe before comparing, to notice if the validator postpones a record meanwhile.
         let postponed = self.node.inner.policy.postponed();
-        // A comparison takes these records for present.
+
+        // Records whose bodies were lost still look present in a comparison, so count them
+        // separately.
         let lost = self.node.inner.storage.stats().lost;
         let (census, is_complete) = self.compare().await?;
         let (stats, unreachable, absent, is_leaving) = self
@@ -266,28 +272,35 @@ impl Diagnostics<'_> {
                 (machine.stats(), unreachable, absent, machine.is_leaving())
             })
             .await?;
-        // If this node has stopped storing, it may itself be the machine that its peers miss.
+
+        // `unmet` counts the absent nodes that this node cannot name. Ignore them if this node has
+        // stopped storing, because it may itself be the node that its peers are missing.
         let unmet = if self.node.is_storing() && !is_leaving {
             absent.saturating_sub(unreachable.len()) as u64
         } else {
             0
         };
+
         let storage = self.node.inner.storage.stats();
-        // The next nodes replace a full one. None replaces a node that refuses records because of a
-        // peer's quota.
+
+        // A full node has nothing left to fetch, because the next closest nodes take its place.
+        // That does not apply to a node that only refuses records because a peer is over quota.
         let is_full = is_complete && storage.free_bytes_for_repair < MAX_RECORD as u64;
         let left_to_fetch = lost + if is_full { 0 } else { stats.left_to_fetch };
 
         let store_fails =
             |error: Arc<StoreError>| HealthProblem::StoreFails(ErrorChain(&error).to_string());
         let mut problems = Vec::from_iter(self.node.local_store().error().map(store_fails));
-        // A server whose other machines are down or have left still serves its data.
+
+        // A failed join is not a problem for a server whose peers are down or have left, because
+        // the server can still serve its data.
         let had_peers = !unreachable.is_empty() || stats.contacts_added > 0 || storage.records > 0;
         let is_useless = stats.contacts == 0 && (self.node.is_client() || !had_peers);
         if is_useless && let JoinState::Failed(error) = self.node.join_state() {
             problems.push(HealthProblem::NotJoined(error));
         }
         problems.extend(is_leaving.then_some(HealthProblem::Leaving));
+
         let unless_zero =
             |count: u64, problem: fn(u64) -> HealthProblem| (count > 0).then(|| problem(count));
         problems.extend(unless_zero(census.only_here, HealthProblem::OneReplica));
@@ -295,6 +308,9 @@ impl Diagnostics<'_> {
             census.under_replicated - census.only_here,
             HealthProblem::UnderReplicated,
         ));
+
+        // The applications need to know whether the node is degraded, so take into account the
+        // problems that are appended after theirs.
         let is_alone = stats.contacts == 0 && !self.is_standalone();
         let has_later_problem = left_to_fetch > 0
             || !unreachable.is_empty()
@@ -309,19 +325,23 @@ impl Diagnostics<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         problems.extend(unless_zero(left_to_fetch, HealthProblem::Fetching));
         if postponed.has_changed().unwrap_or_default() {
             problems.push(HealthProblem::Postponed);
         }
         problems.extend(unreachable.into_iter().map(HealthProblem::Unreachable));
         problems.extend(unless_zero(unmet, HealthProblem::Unmet));
-        // A cluster has named its unreachable machines.
+
+        // In a cluster, `CutOff` would only repeat the unreachable nodes listed above.
         if !is_useless
             && self.node.network_kind() != NetworkKind::Cluster
             && self.node.inner.engine.inspect(Kademlia::is_cut_off).await?
         {
             problems.push(HealthProblem::CutOff);
         }
+
+        // The remaining problems are reported only if nothing more specific was found.
         if problems.is_empty() && is_alone {
             problems.push(HealthProblem::Alone);
         }
@@ -331,6 +351,7 @@ impl Diagnostics<'_> {
         if problems.is_empty() && !(is_complete && has_joined) {
             problems.push(HealthProblem::Incomplete);
         }
+
         Ok(Health {
             problems,
             census,

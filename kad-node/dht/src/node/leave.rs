@@ -134,15 +134,16 @@ impl Node {
 }
 
 impl Cluster<'_> {
-    /// Hands all records over to the other nodes, which then no longer count this one. Call
-    /// [`shutdown`](Node::shutdown) next; until then the node serves reads, takes no records, and
-    /// counts as no holder.
+    /// Hands all records over to the other nodes, which then stop counting this node as a holder.
+    /// Call [`shutdown`](Node::shutdown) next. Until then, the node serves reads but accepts no
+    /// records.
     ///
-    /// Among trusted nodes, the other holders first read their replicas of this node's values, and
-    /// remove the damaged replicas. It succeeds once each record is at all nodes that should hold
-    /// it and have space, and at one at least, with the TTL that it has here. Leases are handed
-    /// over as ordinary records, which expire unless another node leases them. Records that an
-    /// application keeps for a whole closed network stay. `progress` must not block.
+    /// In a trusted network, the other holders first read their replicas of this node's values, and
+    /// remove any that are damaged. The call succeeds once every record is stored, with the TTL
+    /// that it has here, on all nodes that should hold it and have space, and on at least one node.
+    /// Leases are handed over as ordinary records, which expire unless another node leases them.
+    /// Records that an application keeps for a whole closed network do not expire. `progress` must
+    /// not block.
     ///
     /// # Errors
     /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent;
@@ -154,16 +155,19 @@ impl Cluster<'_> {
         self,
         mut progress: impl FnMut(LeaveProgress) + Send,
     ) -> Result<ReplicaCensus, LeaveError> {
-        // A node that is still joining does not know its peers yet. Without peers, the count below
-        // decides.
+        // Wait for the join, so that the node knows its peers. If the join fails, the checks below
+        // decide whether the node can leave.
         let _ = self.node.joined().await;
         let pushed_before = self.node.diagnostics().stats().await?.core.records_pushed;
+
+        // Stop accepting records. The guard reverts this if the call fails or is cancelled.
         let mut resume = ResumeOnDrop(Some(self.node));
         self.node
             .inner
             .engine
             .feed(Input::SetLeaving { is_leaving: true })
             .await?;
+
         let mut verified = 0;
         if self.node.network_kind().is_trusted() {
             verified = self.verify_other_replicas(&mut progress).await?;
@@ -172,6 +176,8 @@ impl Cluster<'_> {
         self.check_space_for(before.only_here).await?;
         self.check_absent_nodes().await?;
 
+        // Repair until no record is under-replicated. Give up after several consecutive repairs
+        // that send nothing.
         let total = before.under_replicated;
         let mut idle_attempts = 0;
         let mut census = loop {
@@ -188,6 +194,7 @@ impl Cluster<'_> {
                     break repaired?;
                 }
             };
+
             match repaired.census {
                 Some(census) if repaired.is_complete && census.under_replicated == 0 => {
                     break census;
@@ -202,12 +209,13 @@ impl Cluster<'_> {
             }
         };
 
-        // Further nodes may have failed or left meanwhile.
+        // Check again, because more nodes may have failed or left during the handover.
         self.check_absent_nodes().await?;
         self.hand_over_ttls(census).await?;
         for application in &self.node.inner.applications {
             application.before_leave(self.node).await?;
         }
+
         census.sent = self.node.diagnostics().stats().await?.core.records_pushed - pushed_before;
         self.notify_gone(self.node.id()).await?;
         resume.0 = None;

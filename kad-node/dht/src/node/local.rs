@@ -1,4 +1,7 @@
-//! Lists the records and the leases in this node's store, and validates the records again.
+//! Lists, revalidates and removes the records in this node's store, and manages its leases.
+//!
+//! A record is *leased* if this node republishes it before it expires. Ending a lease does not
+//! delete the record, which stays in the network for the rest of its TTL.
 
 use std::future::ready;
 use std::ops::{Bound, RangeBounds};
@@ -15,7 +18,7 @@ use crate::storage;
 use crate::storage::deny::DenyList;
 use crate::{Decision, Entry, NodeError, RecordOrigin};
 
-/// The records that are read, and validated concurrently, at a time.
+/// The number of records that are read together and validated concurrently.
 const PAGE_SIZE: usize = 64;
 
 /// A record in the store of this node.
@@ -34,11 +37,11 @@ pub struct LocalRecord {
 pub struct Revalidated {
     /// Records that the validator has accepted.
     pub accepted: u64,
-    /// Records that it has refused, and that were deleted.
+    /// Records that the validator has refused, and that were deleted.
     pub deleted: u64,
-    /// Records that it has refused, and that stay because they are leased.
+    /// Records that the validator has refused, but that were kept because they are leased.
     pub leased: u64,
-    /// Records about which it has not decided. They stay.
+    /// Records that were kept because the validator has postponed its decision.
     pub undecided: u64,
 }
 
@@ -116,11 +119,11 @@ impl LocalStore<'_> {
             .boxed()
     }
 
-    /// Ends this node's lease of one record, which stays until it expires. Returns false if the
+    /// Stops republishing one record, which then stays until it expires. Returns false if the
     /// record is not [leased](Self::leases), or if an application needs the lease.
     ///
     /// # Errors
-    /// [`NodeError::Store`]; it works on a full disk.
+    /// [`NodeError::Store`] if the store fails. A full disk does not prevent the call.
     pub async fn end_lease(self, slot: Slot) -> Result<bool, NodeError> {
         let ended = self
             .node
@@ -131,15 +134,15 @@ impl LocalStore<'_> {
         Ok(ended > 0)
     }
 
-    /// Ends this node's leases of all kinds of record under a key. The records are no longer
-    /// republished, and stay until they expire. Returns their number. A record that an application
-    /// still needs, such as a part of a pinned file, stays leased and does not count.
+    /// Stops republishing all records under a key, whatever their kind, and returns how many leases
+    /// were ended. The records stay until they expire. A record that an application still needs,
+    /// such as a chunk of a pinned file, stays leased and is not counted.
     ///
-    /// The key of a key-value pair or a typed record is the [`topic_key`](crate::topic_key) of its
-    /// chosen key.
+    /// For a key-value pair or a typed record, pass the [`topic_key`](crate::topic_key) of the key
+    /// that it was written with.
     ///
     /// # Errors
-    /// [`NodeError::Store`]; it works on a full disk.
+    /// [`NodeError::Store`] if the store fails. A full disk does not prevent the call.
     pub async fn stop_republishing(self, key: Key) -> Result<usize, NodeError> {
         let slots = self
             .node
@@ -163,6 +166,7 @@ impl LocalStore<'_> {
     pub async fn revalidate(self) -> Result<Revalidated, NodeError> {
         let policy = &self.node.inner.policy;
         policy.forget_decisions();
+
         let mut report = Revalidated::default();
         let mut pages = self.local_pages(Scan::all(PAGE_SIZE), |_| true);
         while let Some(page) = pages.try_next().await? {
@@ -170,6 +174,7 @@ impl LocalStore<'_> {
             let decisions = policy
                 .decide_all(records, RecordOrigin::Local, Source::UNKNOWN)
                 .await;
+
             let mut refused = Vec::new();
             for ((record, is_leased), decision) in page.iter().zip(decisions) {
                 match decision {
@@ -183,6 +188,7 @@ impl LocalStore<'_> {
                 report.deleted += self.node.inner.storage.remove_unleased(refused).await?;
             }
         }
+
         self.node.inner.engine.feed(Input::Repair).await?;
         Ok(report)
     }
@@ -190,8 +196,8 @@ impl LocalStore<'_> {
     /// Replaces the deny list, and returns the number of stored records that were removed because
     /// of it.
     ///
-    /// An application may remove further records, such as those that a denied record refers to.
-    /// They are not refused, so they return from nodes that do not deny that record.
+    /// An application may remove additional records, such as the records that a denied record
+    /// refers to. Those records are not denied themselves, so other nodes can replicate them back.
     ///
     /// The new list applies immediately. Removing records reads the whole store; it continues if
     /// this future is dropped.
@@ -202,6 +208,8 @@ impl LocalStore<'_> {
     pub async fn set_deny_list(self, list: DenyList) -> Result<u64, NodeError> {
         self.node.inner.gate.set_listed_bans(list.bans());
         self.node.inner.policy.set_deny_list(list);
+
+        // Purge in a separate task, so that dropping this future does not interrupt it.
         let node = self.node.clone();
         let purge = tokio::spawn(async move {
             let Inner {
@@ -243,6 +251,7 @@ impl LocalStore<'_> {
             let Some(scan) = scan else {
                 return Ok(None);
             };
+
             let rules = node.inner.rules.clone();
             let now = node.now();
             let (mut page, next) = node
@@ -271,7 +280,7 @@ fn read_page(
         }
         let stored = match reader.get(&slot) {
             Ok(Some(stored)) => stored,
-            // The scrub handles damage.
+            // Leave damaged records to the scrub.
             Ok(None) | Err(StoreError::Corrupt { .. }) => continue,
             Err(error) => return Err(error),
         };
@@ -279,6 +288,7 @@ fn read_page(
             records.push((record, entry.lease_ttl.is_some() || entry.is_retained));
         }
     }
+
     Ok((records, next.map(|next| scan.after(next))))
 }
 

@@ -1,9 +1,10 @@
 //! Storing and reading many keys in one call.
 //!
-//! Keys with the same prefix have the same holders. So records are collected up to a memory limit,
-//! sorted by key, and stored region by region: one lookup for a region, then batches of STORE. The
-//! more keys fall into one region, the more requests this saves: 1,200 small values in a network of
-//! 150 nodes take 0.7 requests each, instead of 24.
+//! Keys that share a long enough prefix have the same replica set, and form a *region*. A bulk
+//! write buffers records up to a memory limit, sorts them by key, and stores them region by region,
+//! with one lookup followed by batched STORE requests. The more keys fall into one region, the more
+//! requests this saves: 1,200 small values in a network of 150 nodes take 0.7 requests each,
+//! instead of 24.
 
 mod batches;
 mod duplicates;
@@ -30,14 +31,15 @@ const MAX_BUFFERED: usize = 16_384;
 /// at most one record.
 const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
-/// Records get queries of their own if the node can run all these queries in this number of rounds.
-/// The lookup of a region saves requests, but takes as long as these rounds.
+/// A small input is written with one query per record, if that takes at most this many rounds of
+/// concurrent queries. A region lookup would save requests, but would be no faster.
 const SINGLE_ROUNDS: usize = 2;
 
-/// Bytes of the records that a call has in flight. Each record counts with [`RECORD_OVERHEAD`].
+/// The maximum number of bytes that a call has in flight, including [`RECORD_OVERHEAD`] for each
+/// record.
 const MAX_BYTES_IN_FLIGHT: usize = 4 << 20;
 
-/// The bytes that stand for the signature checks and the index entries of one record.
+/// The fixed cost of a record (signature checks and index entries), expressed in bytes.
 const RECORD_OVERHEAD: usize = 1024;
 
 /// Records that are hashed or checked between two yields to the runtime.
@@ -63,9 +65,9 @@ pub struct BatchReport {
     pub keys: u64,
     /// Keys whose outcome was an error.
     pub failed: u64,
-    /// Requests sent to other nodes, without those of failed queries.
+    /// Requests sent to other nodes, excluding the requests of failed queries.
     pub requests: u64,
-    /// Queries: regions, or parts of them, and keys that were stored or read alone.
+    /// The number of queries. Each query covers a region, part of a region, or a single key.
     pub queries: u64,
 }
 
@@ -104,7 +106,7 @@ impl<F> Reporter<F> {
         self.report.requests += u64::from(requests);
     }
 
-    /// Fails if the node has stopped, which ends the whole call.
+    /// Reports the outcome for one key. Fails if the node has stopped, which aborts the whole call.
     fn add<T>(
         &mut self,
         position: u64,
@@ -120,6 +122,7 @@ impl<F> Reporter<F> {
         {
             return Err(NodeError::Stopped);
         }
+
         self.pass_on(KeyOutcome {
             position,
             key,
@@ -139,13 +142,15 @@ impl<F> Reporter<F> {
 }
 
 impl Node {
+    /// Writes many records, one buffer at a time, and calls `done` with each outcome.
     pub(super) async fn put_drafts(
         &self,
         drafts: impl Iterator<Item = (Key, Result<Draft, RecordError>)> + Send,
         options: PutOptions,
         done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
-        // Regions depend on the size of the network. If joining fails, so do the writes.
+        // Wait for the join, because the size of a region depends on the size of the network. If
+        // the join fails, the writes report the error.
         let _ = self.joined().await;
         self.before_write(options).await?;
 
@@ -187,7 +192,7 @@ impl Node {
             .await
     }
 
-    /// Writes records in batches, some in parallel.
+    /// Groups records into batches by region, and writes the batches concurrently.
     async fn put_by_region(
         &self,
         items: Vec<Item>,
@@ -197,9 +202,11 @@ impl Node {
         let parallel = self.inner.config.max_queries.max(1);
         let region_bits = self.region_bits().await?;
         let batches = if items.len() <= SINGLE_ROUNDS * parallel {
+            // With the longest prefix, each key gets a query of its own.
             batches(items, MAX_PREFIX_BITS, MAX_BULK)
         } else if region_bits == 0 {
-            // Each node gets each record, and a batch sends a node one STORE at a time.
+            // The whole network is one region, so every node gets every record. A batch sends each
+            // node one STORE at a time, so use batches that fit into a single STORE.
             batches(items, region_bits, MAX_RECORDS)
         } else {
             batches(items, region_bits, MAX_BULK)
@@ -212,7 +219,9 @@ impl Node {
                     .iter()
                     .map(|item| item.bytes() + RECORD_OVERHEAD)
                     .sum();
-                // The semaphore is never closed.
+
+                // Cap the request at the window size, or an oversized batch would wait forever.
+                // Acquiring cannot fail, because the semaphore is never closed.
                 let _permit = window
                     .acquire_many(bytes.min(MAX_BYTES_IN_FLIGHT) as u32)
                     .await;

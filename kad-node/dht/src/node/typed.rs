@@ -8,7 +8,8 @@ use kad_core::{Checked, Key, Kind, RecordError, RecordType, RecordTypeId, UnixTi
 use super::Node;
 
 impl Node {
-    /// The key in the DHT for a chosen key of a kind that this node has to know.
+    /// Hashes an application's key into a DHT key. Fails if this node does not support `kind`, or
+    /// if the key is empty or too long.
     pub(super) fn checked_key(&self, kind: Kind, key: &[u8]) -> Result<Key, RecordError> {
         if !self.inner.rules.types.contains(kind) {
             return Err(RecordError::UnknownKind);
@@ -20,14 +21,15 @@ impl Node {
     }
 }
 
-/// A type whose panics fail one record, and end no task of the node. The panic hook has the message.
+/// Wraps a record type so that a panic fails only the record at hand, not a task of the node. The
+/// panic hook still reports the message.
 pub(crate) struct CatchPanics<T>(pub(crate) T);
 
 impl<T: RecordType> RecordType for CatchPanics<T> {
     const ID: RecordTypeId = T::ID;
 
     fn check(&self, key: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
-        // A type is a pure function, so a panic leaves no broken state.
+        // The methods of a record type are pure functions, so a panic leaves no broken state.
         catch_unwind(AssertUnwindSafe(|| self.0.check(key, value, now)))
             .unwrap_or(Err("the check of its type has panicked"))
     }

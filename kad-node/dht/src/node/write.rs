@@ -1,4 +1,16 @@
-//! Passes writes to the state machine, which has all their steps (`kad_core::operation`).
+//! Passes writes to the state machine, and converts their results.
+//!
+//! A put goes through these steps:
+//!
+//! 1. The `Put` future (`operations/put.rs`) collects the options. When it is first polled,
+//!    `operations/dispatch.rs` prepares a `Draft`, the description of the record to write.
+//! 2. `put_draft` sends the draft to the driver as a `Command::Put`.
+//! 3. The state machine (`kad_core::operation`) builds the record, sends it to the replica set, and
+//!    decides whether the quorum was met.
+//! 4. Each holder commits the record in `storage/writer.rs` before acknowledging it.
+//!
+//! A record that this node republishes is said to be *leased*. The lease is saved with the record
+//! in the local store, which the state machine polls for records that are due.
 
 use std::time::Duration;
 
@@ -12,7 +24,8 @@ use super::{Node, Stored};
 use crate::NodeError;
 use crate::engine::driver::DriverCommand;
 
-/// How often a shutdown checks for background writes. A bulk write ends without an event.
+/// How often a shutdown polls for background writes. It has to poll, because no event marks the end
+/// of a bulk write.
 const BACKGROUND_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Node {
@@ -41,7 +54,8 @@ impl Node {
         }
     }
 
-    /// Lets the applications delay or refuse a write with the default quorum.
+    /// Gives the applications a chance to delay or refuse a write, unless the caller has set an
+    /// explicit quorum.
     pub(super) async fn before_write(&self, options: PutOptions) -> Result<(), NodeError> {
         if options.quorum.is_none() {
             for application in &self.inner.applications {
@@ -55,15 +69,17 @@ impl Node {
         Writer::new(self.inner.rules.clone(), self.inner.signers.clone())
     }
 
-    /// The error of a write as the application gets it.
+    /// Converts the error of a write into the error that the caller sees.
     pub(super) fn write_error(&self, error: NodeError, kind: Kind) -> NodeError {
         match error {
-            // An immutable value replaces nothing, so it does not matter whether it still spreads.
+            // `Unconfirmed` warns that a failed write may still take effect. That is harmless for
+            // an immutable value, which overwrites nothing, so return the underlying error.
             NodeError::Unconfirmed(reason) if kind == Kind::Immutable => {
                 self.write_error(*reason, kind)
             }
             NodeError::Unconfirmed(reason) => self.write_error(*reason, kind).unconfirmed(),
-            // A storing node always has its own verdict, unless its store is full or fails.
+            // A storing node can write to its own store even without peers. If it reports
+            // `NoContacts`, the real cause is that its store is full or failing.
             NodeError::Query(QueryError::NoContacts) if self.is_storing() => {
                 let storage = &self.inner.storage;
                 if storage.stats().free_bytes < MAX_RECORD as u64 {
@@ -75,7 +91,8 @@ impl Node {
         }
     }
 
-    /// Waits until no acknowledged write sends replicas any more, or the node has stopped.
+    /// Waits until all acknowledged writes have finished sending their remaining replicas, or the
+    /// node has stopped.
     pub(super) async fn background_writes_ended(&self) {
         let engine = &self.inner.engine;
         while let Ok(true) = engine.inspect(Kademlia::has_background_writes).await {
@@ -83,7 +100,7 @@ impl Node {
         }
     }
 
-    /// Leases a record without publishing it before `due`.
+    /// Stores a record locally and schedules it for republishing, starting at `due`.
     pub(crate) async fn lease_record(
         &self,
         record: Record,
@@ -100,7 +117,7 @@ impl Node {
     }
 }
 
-/// Checks the verdict of this node's own store.
+/// Converts the local store's verdict on a leased record into a result.
 fn check_leased(verdict: Verdict) -> Result<(), NodeError> {
     match verdict {
         Verdict::Stored | Verdict::Unchanged => Ok(()),

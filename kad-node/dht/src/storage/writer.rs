@@ -1,4 +1,16 @@
-//! The task that applies, flushes and answers writes, and scrubs the store.
+//! The writer task, through which all changes to the store pass.
+//!
+//! The writer uses group commit. It takes a batch of writes from its queue, prefetches what they
+//! will read, applies them in order, and flushes once. Only then does it notify watchers and send
+//! the replies, so a write is never acknowledged before it is committed. If the flush fails, all
+//! writes since the previous flush are rolled back and fail together.
+//!
+//! While the store is failing, writes are refused until a periodic check succeeds. Removals are
+//! still attempted, because they may free space on a full disk. Between batches, the writer does
+//! the periodic work in `upkeep`, such as scrubbing the store for damaged records.
+//!
+//! Applications keep their own metadata in the store as *rows*, which their hooks update in the
+//! same commit as the records.
 
 mod upkeep;
 
@@ -29,21 +41,23 @@ use crate::subnet_stats::{TopSubnets, largest_senders};
 /// The name of the task in errors.
 pub(super) const TASK: &str = "store";
 
-/// The most writes that share one flush, which limits how long the first one waits.
+/// The maximum number of writes per batch, which bounds the latency of the first write.
 const MAX_BATCH: usize = 256;
 
-/// How long a [`Write::Schedule`] waits for another write. It follows each leased put, and a flush
-/// of its own would delay the caller's next write.
+/// How long a [`Write::Schedule`] waits to share a flush with another write. Every leased put is
+/// followed by a schedule change, and flushing that change alone would delay the caller's next
+/// write.
 const SCHEDULE_DELAY: Duration = Duration::from_millis(10);
 
-/// The most damaged records that could not be removed and are not tried again before a restart.
-/// Beyond this number the disk is failing, and no further removal is tried.
+/// How many damaged records the writer remembers as impossible to remove, and skips until a
+/// restart. At this limit, the disk is assumed to be failing, and no more damaged records are
+/// removed.
 const MAX_UNDELETABLE: usize = 1024;
 
 /// A message to the writer.
 pub(super) enum Write {
-    /// A change, with a callback that gets its result after the next flush, and the slots that it
-    /// reads.
+    /// An ordinary change. The callback receives its result after the next flush, and the
+    /// `Prefetch` lists the slots that the change will read.
     Change(Change, Callback, Prefetch),
     /// A change of the time at which leased records are republished. It waits for
     /// [`SCHEDULE_DELAY`], to share the flush of another write.
@@ -51,7 +65,7 @@ pub(super) enum Write {
     /// A change that removes records, or that leads to their removal. It has a flush of its own, and
     /// is tried even while the store fails, because it makes space on a full disk.
     Removal(Change, Callback),
-    /// Ask for the space that a subnet has. The callback gets it without a flush.
+    /// Ask how much space is left for a subnet. Answered without a flush.
     Space(Source, Callback),
     /// Ask for the subnets with the most counted bytes.
     LargestSenders(oneshot::Sender<TopSubnets>),
@@ -87,17 +101,16 @@ pub(super) struct Writer {
     reader: Reader,
     file: Option<PathBuf>,
     pub(super) is_in_memory: bool,
-    /// Whether the log has said that the store refuses records, and the store has had little space
-    /// since.
+    /// Whether the warning about a full store was logged. Reset once enough space is free again.
     has_warned: bool,
     policy: Arc<Policy>,
     hooks: AllStoreHooks,
     environment: Environment,
     pub(super) health: Arc<Health>,
-    /// The updates of rows and the rebuilds of the store that were reported as changes of rows.
+    /// The store's counts of row updates and of rebuilds when `report_rows` last ran.
     reported_rows: (u64, u64),
-    /// The slots that watches learn of after the next flush. The store flushes
-    /// after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots, which limits its size.
+    /// The changed slots to report to watchers after the next flush. The set is bounded, because
+    /// the store flushes after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots.
     unflushed: BTreeSet<Slot>,
     pub(super) change_log: watch::Sender<ChangeLog>,
     undeletable: BTreeSet<Slot>,
@@ -131,6 +144,7 @@ impl Writer {
             next_heartbeat: Instant::now(),
             next_maintenance: Instant::now() + MAINTENANCE_INTERVAL,
         };
+
         writer.begin_batch();
         writer.update_stats();
         writer.count_lost();
@@ -147,11 +161,13 @@ impl Writer {
         let environment = self.environment.clone();
         let mut writer = Box::new(self);
         let mut deadline = Instant::now() + MAINTENANCE_INTERVAL;
+
         loop {
             let mut batch = Vec::new();
             let has_ended = tokio::select! {
                 biased;
                 _ = is_closing.changed(), if !waiting.is_closed() => {
+                    // Accept no new writes, but keep going until the queue is drained.
                     waiting.close();
                     continue;
                 }
@@ -164,12 +180,15 @@ impl Writer {
                     .await
                     .or_else(failure_of);
             }
+
             if !writer.is_in_memory && matches!(batch[..], [Write::Schedule(..)]) {
-                // Without another write, the schedule is flushed alone.
+                // Wait briefly for another write that can share the flush.
                 let _ = timeout(SCHEDULE_DELAY, waiting.recv_many(&mut batch, MAX_BATCH - 1)).await;
             }
-            // Waking a thread takes longer than a write to memory. Removals and the maintenance may
-            // visit many records.
+
+            // Run simple in-memory batches in place, because waking a blocking thread would take
+            // longer than the writes. Removals and maintenance may visit many records, so they
+            // always go to a blocking thread.
             let is_short = writer.is_in_memory
                 && Instant::now() < writer.next_maintenance
                 && !batch.is_empty()
@@ -189,6 +208,7 @@ impl Writer {
                 Ok(result) => result,
                 Err(error) => return failure_of(error),
             };
+
             if writer.health.is_fenced() {
                 return Err(NodeFailure::Store(Arc::new(StoreError::Fenced)));
             }
@@ -200,7 +220,10 @@ impl Writer {
     fn turn(&mut self, batch: Vec<Write>) -> Instant {
         self.begin_batch();
         self.write_batch(batch);
+
         self.heartbeat();
+
+        // Called for its side effect: it checks a failed store again if a retry is due.
         self.works();
         self.maintain();
         self.next_upkeep()
@@ -214,6 +237,7 @@ impl Writer {
 
     fn write_batch(&mut self, batch: Vec<Write>) {
         self.prefetch(&batch);
+
         for write in batch {
             match write {
                 Write::Change(change, done, _) | Write::Schedule(change, done, _) => {
@@ -237,8 +261,7 @@ impl Writer {
                     done(StoreReply::Space(space));
                 }
                 Write::Discard(slot) => {
-                    // In a batch of its own: if the removal fails, other writes must not fail with
-                    // it.
+                    // Flush first, so that a failed removal does not fail the earlier writes too.
                     self.flush();
                     self.discard(slot);
                 }
@@ -249,9 +272,11 @@ impl Writer {
                 }
             }
         }
+
         self.flush();
     }
 
+    /// Loads everything that the writes of a batch will read, in one call to the store.
     fn prefetch(&mut self, batch: &[Write]) {
         let mut all = Prefetch::default();
         for write in batch {
@@ -259,6 +284,7 @@ impl Writer {
                 all.merge(reads);
             }
         }
+
         if self.retry.is_none()
             && let Err(error) = self.store.prefetch(&all)
         {
@@ -266,7 +292,7 @@ impl Writer {
         }
     }
 
-    /// Reads the clock and measures the disk.
+    /// Updates the store's clock and its budget of disk space.
     fn begin_batch(&mut self) {
         self.store.set_time(self.environment.now());
         if let Some(file) = &self.file {
@@ -282,6 +308,7 @@ impl Writer {
             self.health.count(|stats| stats.failures += 1);
             return StoreReply::Failed;
         }
+
         change(self).unwrap_or_else(|error| {
             self.on_error(error);
             StoreReply::Failed
@@ -293,10 +320,12 @@ impl Writer {
             self.store.flush()?;
             Ok(reply)
         });
-        // The following writes may use the freed space.
+
+        // Measure the disk again, so that the following writes can use the freed space.
         self.begin_batch();
         self.update_stats();
         self.report_rows();
+
         removed.unwrap_or_else(|error| {
             self.on_error(error);
             self.health.count(|stats| stats.failures += 1);
@@ -326,24 +355,29 @@ impl Writer {
                 origin,
                 latest_clock,
             };
-            // The deny list may have changed since the record was accepted, and leased records are
-            // republished unchecked.
+
+            // Check the deny list again. It may have changed since the record was accepted, and
+            // leased records are republished without validation.
             if self.policy.denied().has_record(record) {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
                 continue;
             }
+
             let had_overflow = self.has_overflow(record);
             let verdict = self.write(&mut verdicts, |store| put_with_hooks(store, &hooks, put));
-            // Watchers also learn that their key has begun to overflow.
+
+            // Notify watchers of a stored record, and also when the key first overflows, which
+            // means that other nodes may hold records for which this store had no space.
             let is_news = verdict == Verdict::Stored || !had_overflow && self.has_overflow(record);
             if is_news && record.kind() != Kind::Immutable {
                 self.unflushed.insert(record.slot());
             }
         }
+
         StoreReply::Put(verdicts)
     }
 
-    /// Stores a record of this node that no peer has sent, and that is not leased.
+    /// Stores a locally created record without leasing it.
     pub(super) fn insert(&mut self, record: &Record) -> Result<Verdict, StoreError> {
         put_with_hooks(&mut self.store, &self.hooks, Put::new(record))
     }
@@ -377,17 +411,20 @@ impl Writer {
         StoreReply::Put(verdicts)
     }
 
-    /// Writes one record, and appends its verdict to those of the same operation.
+    /// Writes one record of an operation, and appends the result to the operation's `verdicts`.
     fn write(
         &mut self,
         verdicts: &mut Vec<Verdict>,
         mut write: impl FnMut(&mut Store) -> Result<Verdict, StoreError>,
     ) -> Verdict {
-        // After a failure, each further record of the operation could wait for a timeout.
+        // Fail fast while the store is failing, or each remaining record could wait for a timeout.
         if self.retry.is_some() {
             verdicts.push(Verdict::Failed);
             return Verdict::Failed;
         }
+
+        // If the batch is full, flush it and try again. A failed flush rolls back the earlier
+        // records of this operation, so their verdicts must be changed too.
         let mut result = write(&mut self.store);
         if matches!(result, Err(StoreError::BatchFull)) {
             if !self.flush() {
@@ -395,6 +432,7 @@ impl Writer {
             }
             result = write(&mut self.store);
         }
+
         let verdict = result.unwrap_or_else(|error| {
             self.on_error(error);
             self.health.count(|stats| stats.failures += 1);
@@ -416,6 +454,7 @@ impl Writer {
             self.store
                 .update_meta(|meta| hook.before_expiry(meta, now))?;
         }
+
         let more = self.may_delete()? && self.store.expire(now, limit)? >= limit;
         Ok(StoreReply::Expired { more })
     }
@@ -445,7 +484,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the records that still have these marks and no lease, and returns their number.
+    /// Removes records, and returns how many were removed. Skips a record if it is leased or
+    /// retained, or if it was replaced and no longer has the given mark (a prefix of its digest).
     pub(super) fn remove_unleased(&mut self, records: &[(Slot, u128)]) -> Result<u64, StoreError> {
         let mut removed = 0;
         for (slot, mark) in records {
@@ -466,6 +506,7 @@ impl Writer {
         if !is_leased {
             return Ok(false);
         }
+
         for hook in self.hooks.iter() {
             let is_unneeded = self
                 .store
@@ -474,15 +515,19 @@ impl Writer {
                 return Ok(false);
             }
         }
+
         self.store.stop_republishing(slot, true)?;
         Ok(true)
     }
 
+    /// Notifies the applications that a record was dropped from the store.
     fn on_lost(&mut self, slot: &Slot, was_leased: bool) -> Result<(), StoreError> {
-        // An application can fetch an immutable value again, but only a new write restores another lease.
+        // An application can fetch an immutable value again. Any other leased record has to be
+        // written again, so warn about it.
         if was_leased && slot.kind != Kind::Immutable {
             tracing::warn!(key = %slot.key, "a leased record was dropped, and is no longer republished");
         }
+
         for hook in self.hooks.iter() {
             self.store.update_meta(|meta| hook.on_lost(meta, slot))?;
         }
@@ -497,7 +542,9 @@ impl Writer {
         {
             return;
         }
-        // The metadata may be damaged too, and `remove_damaged` reports a failing store.
+
+        // Ignore an error here, because the record's metadata may be damaged too. If the whole
+        // store is failing, `remove_damaged` reports it.
         let was_leased = self.store.is_leased(&slot).unwrap_or(false);
         let discarded = self.store.remove_damaged(&slot);
         let discarded = discarded.and_then(|discarded| {
@@ -508,6 +555,7 @@ impl Writer {
         });
         self.update_stats();
         self.report_rows();
+
         match discarded {
             Ok(discarded) => self
                 .health
@@ -534,6 +582,7 @@ impl Writer {
         if !flushed {
             self.store.roll_back();
         }
+
         self.health.count(|stats| {
             stats.flushes += u64::from(!self.replies.is_empty());
             stats.flush_micros += started.elapsed().as_micros() as u64;
@@ -544,6 +593,8 @@ impl Writer {
             };
         });
         self.update_stats();
+
+        // Watchers only see changes that were committed.
         if flushed && !self.unflushed.is_empty() {
             self.change_log
                 .send_modify(|log| self.unflushed.iter().for_each(|slot| log.push(*slot)));
@@ -551,6 +602,7 @@ impl Writer {
         self.unflushed.clear();
         self.hooks.iter().for_each(|hook| hook.on_flushed());
         self.report_rows();
+
         for (done, reply) in self.replies.drain(..) {
             done(if flushed { reply } else { StoreReply::Failed });
         }
@@ -574,6 +626,9 @@ impl Writer {
         let max_bytes = self.store.limits().max_bytes;
         let counted_bytes = self.store.stored_bytes();
         let free_bytes = self.store.space(Source::UNKNOWN);
+
+        // Warn once when the store fills up. Re-arm the warning only after a good amount of space
+        // is free, so that a store that hovers around its limit does not flood the log.
         if refusals.full_store > before.full_store || refusals.full_disk > before.full_disk {
             let remedy = if refusals.full_disk > before.full_disk {
                 "its disk is nearly full; free some space"
@@ -590,6 +645,7 @@ impl Writer {
         } else if free_bytes > counted_bytes / 10 + MAX_RECORD as u64 {
             self.has_warned = false;
         }
+
         self.health.set_expiry_due(self.store.first_expiry());
         let disk_bytes = self.store.disk_bytes();
         let rebuilds = self.store.rebuilds();
@@ -601,6 +657,7 @@ impl Writer {
                  records, but recent pins may be missing"
             );
         }
+
         self.health.count(|stats| {
             stats.disk_bytes = disk_bytes;
             stats.rebuilds = rebuilds;
@@ -633,9 +690,12 @@ fn put_with_hooks(
             return Ok(refusal);
         }
     }
-    // This fails if the batch has no space for rows, which belong in the commit of their record.
+
+    // The rows that hooks write must be committed together with the record. This empty update fails
+    // if the batch has no room for rows, before the record is written.
     store.update_meta(|_| Ok(()))?;
     let verdict = store.put(put)?;
+
     for hook in hooks.iter() {
         hook.after_put(store, put, verdict)?;
     }
@@ -649,7 +709,7 @@ fn failure_of(error: NodeError) -> Result<(), NodeFailure> {
             task: TASK,
             message,
         }),
-        // The runtime shuts down.
+        // Any other error means that the runtime is shutting down.
         _ => Ok(()),
     }
 }

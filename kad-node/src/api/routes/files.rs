@@ -51,13 +51,16 @@ pub(super) async fn put(
         .as_deref()
         .map(|parity| parse("parity", parity))
         .transpose()?;
-    // A header that is empty or not ASCII must not leave the file unencrypted.
+
+    // An empty or non-ASCII header must fail to parse. Treating it as absent would store the file
+    // unencrypted.
     let secret = headers
         .get(types::SECRET_HEADER)
         .map(|secret| parse("Kad-Secret", secret.to_str().unwrap_or_default()))
         .transpose()?;
     check_combination(&query)?;
     extract::count("keep", query.keep, MAX_KEEP.into())?;
+
     let needs_pin = query.local || name.is_some() || query.label.is_some();
     let write = WriteQuery {
         ttl: query.ttl,
@@ -66,8 +69,9 @@ pub(super) async fn put(
         ..WriteQuery::default()
     };
     let put = api.put_options(&write, DEFAULT_TTL)?;
-    // A node that is still joining would count too few storing nodes. If joining fails, the put
-    // decides.
+
+    // Wait for the join, or the node would count too few storing nodes. A failed join is ignored
+    // here, because the put reports its own error if it needs peers.
     let _ = api.node.joined().await;
 
     let mut body = body.into_data_stream();
@@ -76,6 +80,8 @@ pub(super) async fn put(
     if !query.encrypt && secret.is_none() {
         check_not_secret(&head)?;
     }
+
+    // Small uploads have a separate queue, so that they do not wait behind large files.
     let rest = (head.len() > SMALL_UPLOAD).then_some(body);
     let queue = if rest.is_some() {
         &queues.uploads
@@ -99,6 +105,7 @@ pub(super) async fn put(
         )
         .parallel(DEFAULT_PARALLEL / queue.running());
     options.parity = parity;
+
     let node = &api.node;
     let label = query.label.as_deref().unwrap_or_default();
     let (stored, version) = match name {
@@ -121,6 +128,7 @@ pub(super) async fn put(
         None => (node.files().put(reader, options, |_| ()).await?, None),
     };
 
+    // The file is stored by now, so an error from pruning old versions includes its reference.
     let reference = stored.reference().reveal();
     let mut dropped = Vec::new();
     if let (Some(version), Some(keep)) = (&version, query.keep) {
@@ -130,6 +138,7 @@ pub(super) async fn put(
             ..error.into()
         })?;
     }
+
     let file = StoredFile {
         key: stored.key.to_string(),
         secret: reference

@@ -29,7 +29,8 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
     let node = &api.node;
     let (key, target) = resolve(node, &target).await?;
     let (traced, stats) = node.diagnostics().trace(key).await?;
-    // If no peer has answered, the trace is the result.
+
+    // If no peer answered, skip the other queries and return only the trace.
     let (found, others, records): (Option<_>, Vec<_>, Vec<_>) = if traced.closest.is_empty() {
         Default::default()
     } else {
@@ -42,13 +43,17 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
             node.diagnostics().holders(key, Kind::Signed),
         )?
     };
-    // A lookup does not return its own node, and a member has no peer record.
+
+    // A member cannot find itself: a lookup never returns the local node, and members publish no
+    // peer record. Use the local contact instead.
     let is_own_id = node.is_member() && key == node.id().to_key();
     let contact = match &found {
         Some(found) => found.contact.as_ref(),
         None => is_own_id.then(|| node.local()),
     };
-    // The record under the id of a node is its peer record.
+
+    // If the key is a node id, the signed record under it is only that node's peer record, so do
+    // not list its holders.
     let records = records
         .into_iter()
         .filter(|_| found.is_none() && !is_own_id);
@@ -57,6 +62,7 @@ pub(super) async fn lookup(State(api): State<Api>, Path(target): Path<String>) -
             .contact
             .map_or_else(|| node.id(), |contact| contact.id)
     });
+
     Ok(Json(Lookup {
         key: key.to_string(),
         target,
@@ -134,8 +140,8 @@ fn describe_request(
     }
 }
 
-/// `None` for a node that has shut down, and has published an empty peer record.
-/// `None` if the node neither answers nor has a peer record with addresses.
+/// Describes a node that was looked up. Returns `None` if the node neither answers nor has a peer
+/// record with addresses, for example because it published an empty record at shutdown.
 fn describe_node(
     contact: Option<&crate::Contact<NodeAddress>>,
     found: Option<&NodeLocation>,
@@ -144,8 +150,10 @@ fn describe_node(
     if contact.is_none() && record?.is_unreachable() {
         return None;
     }
+
     // Only servers answer, even if an older record says otherwise.
     let is_server = contact.is_some() || record?.is_server;
+
     let kind = |kind| match kind {
         CandidateKind::Lan => "lan",
         CandidateKind::Verified => "verified",
@@ -165,6 +173,7 @@ fn describe_node(
             address: candidate.address.to_string(),
             kind: kind(candidate.kind).to_owned(),
         });
+
     Some(FoundNode {
         mode: if is_server {
             Mode::Server

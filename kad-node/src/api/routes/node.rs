@@ -116,7 +116,8 @@ async fn wait_for_contact_change(events: &mut broadcast::Receiver<Event<NodeAddr
     }
 }
 
-/// `status` and `peers` are snapshots, so a slow client misses no state.
+/// Streams the node's events. `status` and `peers` are full snapshots, so a slow client misses no
+/// state.
 pub(super) async fn events(
     State(api): State<Api>,
     connection: Connection,
@@ -130,6 +131,7 @@ pub(super) async fn events(
             }
         }
     });
+
     let peers = stream::unfold(
         (api.node.clone(), api.node.events(), true),
         |(node, mut changes, is_first)| async move {
@@ -137,6 +139,8 @@ pub(super) async fn events(
                 wait_for_contact_change(&mut changes).await;
                 sleep(PEERS_DELAY).await;
             }
+
+            // Subscribe before taking the snapshot, so that no change is missed in between.
             let changes = node.events();
             Some((
                 event("peers", &peers_of(&node).await.ok()?),
@@ -144,15 +148,18 @@ pub(super) async fn events(
             ))
         },
     );
+
     let pins = stream::unfold(api.node.pins().changes(), |mut changes| async move {
         let key = changes.recv().await.ok().map(|key| key.to_string());
         Some((event("pin", &PinChange { key }), changes))
     });
+
     let leaving = stream::unfold(api.shared.leaving.subscribe(), |mut progress| async move {
         progress.changed().await.ok()?;
         let latest = *progress.borrow_and_update();
         Some((event("leaving", &latest), progress))
     });
+
     let all = stream::select_all([
         statuses.boxed(),
         peers.boxed(),
@@ -198,7 +205,8 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
     }))
 }
 
-/// A client that disconnects cancels the request, and the node stays.
+/// Hands this node's records over and leaves the network. If the client disconnects, the request is
+/// cancelled and the node stays.
 pub(super) async fn leave(
     State(Api { node, shared }): State<Api>,
     Query(query): Query<LeaveQuery>,
@@ -209,6 +217,7 @@ pub(super) async fn leave(
             "the parameter confirm is not the id of this node",
         ));
     }
+
     let _turn = shared.leave_turn.lock().await;
     let has_pins = !node.is_member()
         && !node
@@ -254,6 +263,7 @@ pub(super) async fn leave(
              revoke {name}'"
             )
         }));
+
     Ok(Json(Left {
         sent,
         keeps_pins: node.is_member(),

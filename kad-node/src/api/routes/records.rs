@@ -205,6 +205,7 @@ pub(super) async fn delete(
     write(&api, &name, None, &query.into(), &headers).await
 }
 
+/// Writes a signed record, or deletes it if `value` is `None`.
 async fn write(
     api: &Api,
     name: &Name,
@@ -215,6 +216,7 @@ async fn write(
     let node = &api.node;
     let signer = api.signer();
     let expected = expected_version(headers)?;
+
     if owner_of(api, name) != signer.node_id() {
         return Err(PinError::NotOwner(name.clone()).into());
     }
@@ -228,6 +230,7 @@ async fn write(
             "'kad-node file put --name' changes it, and 'kad-node file pin rm' removes it",
         ));
     }
+
     let put = api.write_options(query, node.rules().max_ttl).await?;
     let salt = name.salt().as_bytes();
     let stored = match value {
@@ -246,14 +249,17 @@ async fn write(
         }
         _ => error.into(),
     })?;
+
     if !put.republish {
-        // A new version alone does not end the lease of its predecessor.
+        // This node may still be republishing the previous version. Writing a new version does not
+        // stop that, so end the lease explicitly.
         let ended = node
             .local_store()
             .end_lease(Slot::new(stored.key, Kind::Signed))
             .await;
         ended.map_err(NodeError::unconfirmed)?;
     }
+
     let written = Written {
         name: Some(format!(
             "{}@{}",

@@ -66,9 +66,12 @@ pub(super) async fn add(
 ) -> Reply<ChangedService> {
     let name = api.own_service(&address)?;
     let mut service = Service::new(name.clone(), parse("target", &query.target)?);
-    // A Unix socket may control this node or its machine, like the socket in the data directory.
+
+    // A Unix socket does not count as loopback, because it may give control over this node or its
+    // machine, as the socket in the data directory does.
     let is_loopback = service.target.is_local() && !matches!(service.target, Target::Unix(_));
     check_local(&connection, is_loopback)?;
+
     service.allow = allowed(query.allow.as_deref())?;
     service.max_connections = query.max_connections.unwrap_or(service.max_connections);
     service.half_close_timeout = query
@@ -85,6 +88,7 @@ pub(super) async fn add(
             );
         }
     };
+
     let mut changed = api.changed_service(name);
     let added =
         api.node.services().add(service).await.map_err(|error| {
@@ -97,6 +101,7 @@ pub(super) async fn add(
         error => api.explain(error),
     }
         })?;
+
     if !added.is_up {
         changed.warnings.push(format!(
             "nothing listens at the target {} yet; the service works once a program does",
@@ -110,6 +115,7 @@ pub(super) async fn add(
                 .to_owned(),
         );
     }
+
     Ok(Json(changed))
 }
 

@@ -36,10 +36,13 @@ pub(crate) struct HealthCache {
 }
 
 impl Api {
-    /// Compares the records of the node with those of its peers now.
+    /// Runs a fresh health check, adds a remedy to each problem, and caches the result.
     pub(crate) async fn check_health(&self) -> Result<Health, NodeError> {
         let began = Instant::now();
         let mut health = self.node.diagnostics().health().await?;
+
+        // Decide how long to cache the result. A healthy result is kept longer if the check was
+        // slow.
         let max_age = match self.node.diagnostics().network_kind() {
             NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
             _ if health.problems.is_empty() => {
@@ -47,8 +50,11 @@ impl Api {
             }
             NetworkKind::Cluster | NetworkKind::Private => MAX_AGE,
         };
-        // A node changes quickly after its start.
+
+        // Health changes quickly after startup, so never cache for longer than the uptime.
         let max_age = max_age.min(self.shared.started.elapsed());
+
+        // List unreadable files first. The sort is stable, so the other problems keep their order.
         if health.state() == crate::diagnostics::HealthState::Degraded {
             let is_unreadable = |problem: &HealthProblem| {
                 matches!(problem.downcast_ref(), Some(PinProblem::Unreadable(_)))
@@ -57,6 +63,7 @@ impl Api {
                 .problems
                 .sort_by_key(|problem| !is_unreadable(problem));
         }
+
         let unreachable = health.problems.iter().filter_map(|problem| match problem {
             HealthProblem::Unreachable(node) => Some(node.contact.id.to_string()),
             _ => None,
@@ -78,6 +85,7 @@ impl Api {
                 self.remedy(problem, is_alone, !unreachable.is_empty())
             )
         };
+
         let mut unreadable_pins = 0;
         let mut incomplete_pins = 0;
         for problem in &health.problems {
@@ -87,6 +95,7 @@ impl Api {
                 _ => {}
             }
         }
+
         let health = Health {
             health: match health.state() {
                 crate::diagnostics::HealthState::Healthy => HealthState::Healthy,
@@ -102,6 +111,7 @@ impl Api {
             incomplete_pins,
             unreachable,
         };
+
         self.shared
             .health
             .latest
@@ -135,6 +145,7 @@ impl Api {
         if let Some(problem) = problem.downcast_ref() {
             return self.pin_remedy(problem).to_owned();
         }
+
         let remedy = match problem {
             HealthProblem::StoreFails(_) => STORE_REMEDY,
             HealthProblem::NotJoined(error) => join_remedy(error),

@@ -87,12 +87,14 @@ fn report_json(crawl: &CrawlReport) -> Value {
     let bar =
         |(bound, nodes): (Duration, usize)| json!({ "below_ms": millis(bound), "nodes": nodes });
     let histogram: Vec<Value> = crawl.latency.histogram().into_iter().map(bar).collect();
+
     let subnets = |sizes: &SubnetSizes| {
         let subnet =
             |(prefix, nodes): &(String, usize)| json!({ "prefix": prefix, "nodes": nodes });
         let largest: Vec<Value> = sizes.largest.iter().map(subnet).collect();
         json!({ "distinct": sizes.distinct, "largest": largest })
     };
+
     let buckets = crawl.buckets.iter().map(|bucket| {
         json!({
             "bucket": bucket.bucket,
@@ -102,6 +104,7 @@ fn report_json(crawl: &CrawlReport) -> Value {
             "dead_share": round(bucket.dead_share()),
         })
     });
+
     json!({
         "size": crawl.size,
         "discovered": crawl.discovered,

@@ -65,8 +65,11 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
         confirm: node_id(&client).await?,
         force,
     };
+
+    // List the leases and pins for the report now, because the node stops once it has left.
     let leases = lease::all(&client).await?;
     let mut pins = list::pins(&client, &Filter::All, List::Present).await?;
+
     let events = Events::open(&client, "/v1/events").await?;
     let left: Left = alongside(
         client.post("/v1/leave").query(&query).json(),
@@ -91,6 +94,7 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
             daemon::name()
         );
     }
+
     if !leases.is_empty() {
         text += "\n\nThe node has republished these records. To keep a record, write it again on another \
                  node.\nSigned records and names belong to the key of this node, so keep its key file \
@@ -102,6 +106,7 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
                  LABEL' on another node.\n";
         text += &list::table(&pins);
     }
+
     Ok(Output::with_commands(Retired { left, leases, pins }, &text))
 }
 

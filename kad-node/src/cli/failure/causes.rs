@@ -57,6 +57,7 @@ impl From<SpawnError> for Failure {
         {
             return error.into();
         }
+
         if let SpawnError::SystemPort(_) = error {
             return Self::usage(&error)
                 .with_hint("give a port from 1024 on, as in --listen 0.0.0.0:4000")
@@ -66,6 +67,7 @@ impl From<SpawnError> for Failure {
                      node with such a port --mode server",
                 );
         }
+
         let hint = match &error {
             SpawnError::InUse { .. } => "; give another directory with --data",
             SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
@@ -97,6 +99,7 @@ impl From<SpawnError> for Failure {
             }
             _ => "",
         };
+
         Self::usage(format!("{}{hint}", ErrorChain(&error)))
     }
 }

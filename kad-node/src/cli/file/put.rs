@@ -109,7 +109,7 @@ struct Outcome<'a> {
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
     args.check().await?;
-    // A new secret is on the disk before anything is encrypted with it.
+    // Write a new secret to disk before encrypting anything with it.
     let created = match &args.secret_file {
         Some(path) if secret_file::create_if_missing(path)? => Some(path),
         _ => None,
@@ -119,6 +119,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .as_deref()
         .map(secret_file::read)
         .transpose()?;
+
     let input = if !args.is_stdin() && args.path.is_dir() {
         Input::pack(
             &args.path,
@@ -148,6 +149,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
                     None => failure,
                 }
             })?;
+
             if let Some(path) = created {
                 notice(&format!(
                     "created {} with a new secret; keep a copy away from this machine",
@@ -155,10 +157,12 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
                 ));
             }
             if secret.is_some() {
-                // The output of a nightly job often ends up in a log.
+                // The secret is already in a file. Keep it out of the output, which often ends up
+                // in a log.
                 stored.secret = None;
                 stored.reference = stored.key.clone();
             }
+
             if let Some(warning) = &stored.replicas.warning {
                 warn(warning);
             }
@@ -402,6 +406,7 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
     text.fields("name", &stored.name);
     text.fields("version", stored.version);
     text.fields("content", totals.map(format::contents));
+
     let [size, total] = [stored.bytes, stored.stored_bytes].map(DecimalBytes);
     text.field(
         "size",
@@ -411,6 +416,7 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
         ),
     );
     text.field("replicas", format::replicas(&stored.replicas));
+
     text.field(
         "privacy",
         match (secret_file, &stored.secret) {
@@ -424,6 +430,7 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
             }
         },
     );
+
     match (stored.expires, &stored.name, &stored.label) {
         (Some(time), ..) => text.field(
             "expires",
@@ -439,6 +446,7 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
         ),
         (None, None, None) => text.field("pinned", "until 'kad-node file pin rm' removes it"),
     }
+
     let dropped = stored.dropped.iter();
     text.fields(
         "dropped",
@@ -450,5 +458,6 @@ fn describe(stored: &StoredFile, totals: Option<Totals>, secret_file: Option<&Pa
             "'kad-node file pin add KEY' restores a version of 'kad-node file pin ls --removed'",
         );
     }
+
     text.to_string()
 }

@@ -189,10 +189,13 @@ async fn wait_for_member(data: &DataDirectory, id: &str) -> Result<(), Failure> 
 
 async fn create(args: Args) -> CommandResult {
     let data = args.node.required_directory()?;
+    // Without the lock, the directory belongs to a daemon. Check that the daemon answers before
+    // writing anything.
     let lock = lock(&data)?;
     if lock.is_none() {
         data.connect().await?;
     }
+
     let has_membership = || data.path.join(MEMBER_FILE).exists();
     if has_membership() {
         // The users of the system service cannot read its join file.
@@ -202,10 +205,13 @@ async fn create(args: Args) -> CommandResult {
         };
         return Err(failure.with_hint("for another network, give another directory with --data"));
     }
+
     let member = args.member.clone().or_else(host_name).ok_or_else(|| {
         Failure::usage("the host name cannot be the name of a member")
             .with_hint("give a name with --member")
     })?;
+
+    // Save the authority's key first, so that the network never exists without it.
     let authority = client_key(None)?;
     let path = files::authority_path(args.authority.as_deref(), &data);
     if let (None, Some(directory)) = (&args.authority, path.parent()) {
@@ -218,12 +224,13 @@ async fn create(args: Args) -> CommandResult {
     identity::write_new(&path, &authority).map_err(|error| {
         Failure::usage(ErrorChain(&error)).with_hint("give another file with --authority")
     })?;
+
     let created = match lock {
         Some(_) => args.create_in_directory(&data, &authority, &member),
         None => args.create_in_daemon(&data, &authority, &member).await,
     };
     if created.is_err() && !has_membership() {
-        // The key has certified nothing, and would block the next attempt.
+        // Remove the unused key, because an existing key file would make the next attempt fail.
         let _ = fs::remove_file(&path);
     }
     created?;

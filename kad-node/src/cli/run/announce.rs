@@ -41,7 +41,7 @@ pub(super) fn announce(
     http: HttpAddresses,
 ) -> Output {
     let sockets = node.local().address.sockets();
-    // The default of the builder.
+    // Without configured addresses, the builder listens on all interfaces.
     let everywhere = [
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
@@ -54,6 +54,7 @@ pub(super) fn announce(
             &everywhere
         },
     );
+
     let texts = |addresses: Vec<SocketAddr>| {
         addresses
             .iter()

@@ -175,6 +175,8 @@ impl Args {
             config: node.config()?,
             reset: self.reset.clone(),
         };
+
+        // Locate the data directory first, because it contains the saved settings.
         let configured = changes.apply(Keys::default());
         let data = node.directory(&configured);
         let join = self.join_file.clone().or(configured.join);
@@ -185,6 +187,7 @@ impl Args {
                 data.refuse_foreign()
             });
         }
+
         let mut membership = member::files::read(join.as_deref(), data.as_ref())?;
         let mut saved = None;
         if let Some(data) = &data {
@@ -202,6 +205,7 @@ impl Args {
         settings.join = join;
         settings.membership = membership;
         self.apply(&mut settings)?;
+
         if let (Some(saved), Some(data)) = (&saved, &data) {
             saved.check_daemon(&settings, &changes, data)?;
         }
@@ -211,6 +215,7 @@ impl Args {
         }
         custom::check(&settings)?;
         ExternalStore::check(&settings)?;
+
         Ok(Start {
             settings,
             data,

@@ -13,16 +13,19 @@ use crate::cli::output::{CommandResult, Output};
 /// after SIGTERM.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Stops the node, and reports what was saved and whether any record has no other replica.
 pub(super) async fn shut_down(
     node: &Node,
     has_left: bool,
     data: Option<&DataDirectory>,
     store: Option<String>,
 ) -> CommandResult {
+    // Count the records that only this node holds, while it can still ask its peers.
     let only_here = if has_left {
         Some(0)
     } else if data.is_none() && store.is_none() && node.diagnostics().is_storing() {
-        // The handover counts the records.
+        // A node without persistent storage hands its records over during the shutdown, and the
+        // handover provides the count.
         None
     } else {
         let counted = tokio::time::timeout(COUNT_TIMEOUT, node.diagnostics().replicas()).await;
@@ -31,15 +34,18 @@ pub(super) async fn shut_down(
             .and_then(Result::ok)
             .map(|census| census.only_here)
     };
+
     let stats = node.diagnostics().stats().await?.core;
     let refused: Map<_, _> = (stats.refused.by_name().into_iter())
         .map(|(reason, count)| (reason.to_owned(), count.into()))
         .collect();
+
     let report = node.shutdown().await?;
     let handover = report.handover.filter(|_| !has_left);
     let only_here = handover.map_or(only_here, |handover| handover.lost);
     let contacts = report.contacts;
     let records = report.records;
+
     let mut text = match (store, data) {
         (Some(store), _) => format!("stopped; saved {} in {store}", counted(records, "record")),
         (None, Some(data)) => format!(
@@ -72,6 +78,7 @@ None if handover.is_some() => format!(
                 .to_owned()
         }
     };
+
     let fields = json!({
         "stopped": true,
         "contacts": contacts,

@@ -160,6 +160,7 @@ async fn serve(client: &Client, args: &ListenArgs) -> CommandResult {
         .then(random_secret)
         .transpose()?
         .map(Key::from_bytes);
+
     let listen = || {
         Pipe::open(
             client,
@@ -170,6 +171,7 @@ async fn serve(client: &Client, args: &ListenArgs) -> CommandResult {
         )
     };
     let mut pipe = listen().await?;
+
     let node = client.get("/v1/alive").json::<Alive>().await?.node;
     let own = node.name.as_ref().unwrap_or(&node.id);
     let invitation = secret.map(|secret| format!("{}#{secret}", node.id));
@@ -182,6 +184,7 @@ async fn serve(client: &Client, args: &ListenArgs) -> CommandResult {
             invitation.as_ref().unwrap_or(own)
         ));
     }
+
     let mut stdin = tokio::io::stdin();
     loop {
         let peer = pipe.accept().await?;
@@ -189,7 +192,8 @@ async fn serve(client: &Client, args: &ListenArgs) -> CommandResult {
         if !args.keep {
             return pipe.run_confirmed(&mut stdin).await;
         }
-        // The next peer may connect already, and waits for its turn.
+
+        // Listen again before serving this peer, so that the next peer can connect and wait.
         match std::mem::replace(&mut pipe, listen().await?)
             .run_confirmed(&mut stdin)
             .await

@@ -113,12 +113,14 @@ impl Pipe {
         Ok(Output::json_only(log.json()))
     }
 
-    /// Exchanges the bytes with `listen` or `connect`, which confirms that it has written them.
+    /// Pipes standard input and output to a peer that runs `listen` or `connect`, and waits for the
+    /// peer to confirm that it has written the data.
     pub(crate) async fn run_confirmed(mut self, stdin: &mut Stdin) -> CommandResult {
         let log = &self.log;
         let mut exchanged = None;
         let has_exchanged = SetOnce::new();
         let is_terminal = io::stdin().is_terminal();
+
         let exchange = async {
             exchanged = Some(
                 confirmed::exchange(
@@ -131,16 +133,22 @@ impl Pipe {
                 .await,
             );
             let _ = has_exchanged.set(());
-            // The tunnel delivers the last message, and ends once the peer has closed it too.
+
+            // Close the sending side and drain the stream, so that the last frame is delivered. The
+            // tunnel ends once the peer has closed its side too.
             let _ = self.stream.shutdown().await;
             let _ = tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await;
             pending::<()>().await;
         };
+
+        // `exchange` never completes. Once it has stored its result, wait for the tunnel to end,
+        // but no longer than `CLOSE_TIMEOUT`.
         let followed = tokio::select! {
             () = exchange => Ok(()),
             (followed, _) = async { tokio::join!(follow(&mut self.events, log, true), has_exchanged.wait()) } => followed,
             () = async { has_exchanged.wait().await; sleep(CLOSE_TIMEOUT).await } => Ok(()),
         };
+
         match exchanged.expect("each branch waits for the exchange") {
             Ok(()) => Ok(Output::json_only(log.json())),
             Err(confirmed::Error::Input(error)) => {

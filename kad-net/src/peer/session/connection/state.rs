@@ -213,6 +213,7 @@ impl ConnectionState {
         drop(alive);
     }
 
+    /// Serves the connection until it ends, and moves it whenever the session's best path changes.
     async fn follow_paths(
         self: &Arc<Self>,
         migrating: &mut Option<MigratingEndpoint>,
@@ -225,28 +226,35 @@ impl ConnectionState {
             path = wait_for_path(&mut best) => path,
         };
         healthy.borrow_and_update();
-        // The connection can outlast its paths, so it must not rely on them to notice a refusal.
+
+        // Watch for the gate to revoke the peer's admission. The connection can outlive its paths,
+        // so it cannot rely on their closing to notice that.
         let all = &self.session.all;
         let peer = all.peer_address(self.session.peer, &path.connection);
         let refused = all
             .gate
             .refused(peer.ok_or(ConnectionError::TransportClosed)?);
         tokio::pin!(refused);
+
+        // Only a QUIC client can migrate, so only the dialling end needs a migrating endpoint.
         let mut connecting = None;
         if self.dialled {
             let endpoint = self.session.all.endpoints.migrating(path.target());
-            // Too many connections, or the transport is closed.
+            // This fails if there are too many connections or the transport is closed.
             let endpoint = migrating.insert(endpoint.map_err(|_| ConnectionError::LocallyClosed)?);
             let handshake = endpoint.connect(&self.id.name());
             connecting = Some(handshake.map_err(|_| ConnectionError::TransportClosed)?);
         }
         let serving = self.serve(connecting, listener);
         tokio::pin!(serving);
+
         let mut current = Some(path.mark_in_use(&self.session));
         // A server ignores packets from a new address until its handshake is complete. So the first
         // path stays in use until the server has confirmed the handshake, or the path is closed.
         let mut first = self.dialled.then(|| path.mark_in_use(&self.session));
         drop(path);
+
+        // A branch that neither returns nor continues leads to the migration after the `select!`.
         let mut known_request = None;
         let mut is_unconfirmed = false;
         loop {
@@ -258,14 +266,16 @@ impl ConnectionState {
                     if is_known {
                         continue;
                     }
+                    // The peer no longer knows the connection, so it has either closed it or
+                    // restarted. Give a CONNECTION_CLOSE time to arrive before reporting a reset.
                     let closed = tokio::time::timeout(CLOSE_GRACE_PERIOD, &mut serving).await;
                     return closed.unwrap_or(Err(ConnectionError::Reset));
                 }
                 error = self.closed() => return Err(error),
                 Ok(()) = best.changed() => {
                     let Some(path) = best.borrow_and_update().clone() else {
-                        // A relay closes circuits whose path is lost, so no handshake can begin
-                        // over it.
+                        // No path is left. Release the first path too: a relay closes the circuit
+                        // of a lost path, so the handshake can no longer begin there.
                         current = None;
                         first = None;
                         continue;
@@ -274,21 +284,27 @@ impl ConnectionState {
                         continue;
                     }
                     current = Some(path.mark_in_use(&self.session));
+                    // The path may have changed because the peer restarted, so ask whether the peer
+                    // still knows this connection.
                     known_request = self.is_accepted.load(Ordering::Relaxed).then(|| is_known(path, self.id).boxed());
                 }
                 Ok(()) = healthy.changed() => {
-                    // The path answers again.
+                    // Migrate only when the path has recovered, not when it has gone silent.
                     if !*healthy.borrow_and_update() {
                         continue;
                     }
                 }
                 () = tokio::time::sleep(CONFIRMATION_POLL_INTERVAL), if is_unconfirmed => {}
             }
+
+            // Migrate to the current path, unless the handshake still needs the first path.
             first.take_if(|first| self.is_confirmed() || first.path.is_closed());
             is_unconfirmed = first.is_some();
             if let (Some(migrating), Some(current), false) =
                 (&mut *migrating, &current, is_unconfirmed)
             {
+                // The first path was lost during the handshake. The server may ignore the new path,
+                // so notify the task that is opening the connection.
                 if !self.is_confirmed() {
                     self.handshake_moved.notify_one();
                 }

@@ -38,6 +38,7 @@ const EXPANSION_ALLOWANCE: u64 = 64 << 20;
 
 /// Reads the listing. Apart from the listing, this needs about 2 MiB of memory.
 pub(super) async fn read(source: &impl Source) -> Result<Listing, DirectoryError> {
+    // A ZIP file ends with a record that points to its central directory.
     let size = source.size();
     let tail_start = size.saturating_sub(TAIL);
     let tail = Cursor::new(source, tail_start..size).read_to(size).await?;
@@ -55,6 +56,8 @@ pub(super) async fn read(source: &impl Source) -> Result<Listing, DirectoryError
         return Err(DirectoryError::TooManyEntries);
     }
 
+    // The ZIP parser reads synchronously, so feed it through a sliding window that is refilled
+    // before each entry. The tail was fetched above, and is reused.
     let window = archive.get_ref();
     *window.lock() = Window::new(start.min(tail_start), &[]);
     let mut cursor = Cursor::new(source, start..tail_start);
@@ -68,6 +71,7 @@ pub(super) async fn read(source: &impl Source) -> Result<Listing, DirectoryError
                 .bytes
                 .extend_from_slice(if piece.is_empty() { &tail } else { &piece });
         }
+
         let Some(record) = records.next_entry().map_err(|_| DirectoryError::Damaged)? else {
             break;
         };
@@ -79,6 +83,7 @@ pub(super) async fn read(source: &impl Source) -> Result<Listing, DirectoryError
         listing.push(path, row_of(&record).map_err(|defect| defect.at(path))?)?;
         tokio::task::coop::consume_budget().await;
     }
+
     if (listing.rows.len() as u64) < archive.entries_hint() {
         return Err(DirectoryError::Damaged);
     }

@@ -212,6 +212,7 @@ impl<'a> Subtree<'a> {
         let is_child = |path: &Path| !path.as_os_str().as_bytes().contains(&b'/');
         let children = || self.descendants().filter(|(path, _)| is_child(path));
 
+        // Build the tree in a staging directory, and track the entries that have to be left out.
         let mut staging = Staging::create(target, children().map(|(name, _)| name))?;
         self.check_space(target)?;
         let mut left_out = LeftOut {
@@ -221,6 +222,7 @@ impl<'a> Subtree<'a> {
         for (path, _) in of_kind(EntryKind::Directory) {
             left_out.record(path, staging.create_directory(path).map_err(Into::into))?;
         }
+
         let contents = self.contents();
         for row in &contents {
             let path = self.relative_path(row);
@@ -229,24 +231,29 @@ impl<'a> Subtree<'a> {
             left_out.record(path, created)?;
             content.skip_rest().map_err(unwritable(target))?;
         }
+
+        // If no entry could be read at all, report the archive's error instead of a partial result.
         if contents
             .iter()
             .all(|row| left_out.is_unavailable(self.relative_path(row)))
         {
             left_out.check_archive()?;
         }
+
         for (path, row) in of_kind(EntryKind::Link) {
             if !left_out.contains(path) {
                 left_out.record(path, staging.convert_to_link(path, row))?;
             }
         }
-        // Parents come last, because their modes may deny access.
+
+        // Finish children before their parents, because a parent's mode may deny access.
         for (path, row) in of_kind(EntryKind::Directory).rev() {
             if !is_child(path) && !left_out.contains(path) {
                 left_out.record(path, staging.finish_directory(path, row))?;
             }
         }
 
+        // Move the top-level entries into the target.
         staging
             .begin_commit(self.root)
             .map_err(unwritable(target))?;

@@ -1,7 +1,11 @@
-//! Changes the pins of files, in the task that writes to the store.
+//! Adds and removes pins. This code runs inside the store's writer task.
 //!
-//! A member signs each change as an entry of the shared set, and applies that entry as it would apply
-//! the entry of a peer. So the entry, the rows and the lease of an upload share one commit.
+//! Pins form an observed-remove set (see `tables/additions.rs`): pinning creates an *addition* with
+//! a unique id, and unpinning removes the known additions by their ids.
+//!
+//! A node that is not a member updates its tables directly. A member signs each change as an entry
+//! of the shared set, which all members replicate, and applies the entry just as it would apply a
+//! peer's. The entry, the table rows and the lease of an upload are committed together.
 
 use kad_core::record::Slot;
 use kad_core::{Key, Keypair, Kind, NodeId, Record, Rules};
@@ -21,12 +25,12 @@ use crate::members::NameOrId;
 use crate::members::shared_set::entry::{Author, Collection, SignedEntry};
 use crate::members::shared_set::quota;
 
-/// The additions that one entry replaces, and the additions that one entry removes. Both keep an
+/// The maximum numbers of additions that one entry can replace or remove. These limits keep an
 /// entry with a short label below 2 KiB.
 const MAX_REPLACED: usize = 4;
 const MAX_REMOVED: usize = 16;
 
-/// Why an edit has ended early. Its earlier steps stay in effect.
+/// The reason why an edit stopped early. Its earlier steps are not rolled back.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::files) enum EditError {
     #[error(transparent)]
@@ -38,7 +42,7 @@ pub(in crate::files) enum EditError {
 pub(in crate::files) struct Editor<'a> {
     store: &'a mut Store,
     state: &'a State,
-    /// The key of the authority, for the pins of other members, and the rules of its network.
+    /// The authority's key and the network's rules, needed to sign changes to other members' pins.
     authority: Option<(&'a Keypair, &'a Rules)>,
     /// The entries that were added to the shared set.
     pub(super) entries: Vec<Record>,
@@ -72,8 +76,8 @@ impl<'a> Editor<'a> {
         Some(author.name().clone().into())
     }
 
-    /// Adds a pin in place of its known additions. A pin that exists keeps its date. `bytes` is the
-    /// size of the file, if this node has found the file.
+    /// Adds a pin, replacing any known additions of the same pin. An existing pin keeps its date.
+    /// `bytes` is the size of the file, if known.
     pub(super) fn add(
         &mut self,
         file: Key,
@@ -83,7 +87,10 @@ impl<'a> Editor<'a> {
         self.add_as_of(file, pin, bytes, None)
     }
 
-    /// Adds a pin like an earlier addition, whose time of arrival the authority passes on.
+    /// Restores a pin from an earlier addition.
+    ///
+    /// With the authority's key, the new addition keeps the original arrival time, so that a later
+    /// `Pins::recover` still sees when the pin first existed.
     pub(super) fn add_again(&mut self, earlier: Addition) -> Result<(), EditError> {
         let arrived = self.authority.map(|_| earlier.arrived);
         self.add_as_of(earlier.file, earlier.pin, earlier.bytes, arrived)
@@ -105,8 +112,11 @@ impl<'a> Editor<'a> {
         };
         let known = self.meta(|meta| FILES.get(meta, [file]))?;
         let bytes = known.and_then(|known| known.bytes).or(bytes);
+
         let mut replaces = self.ids_of(file, &pin)?;
         let nonce = Key::from_bytes(self.state.environment.random());
+
+        // A member publishes the addition as a signed entry.
         if let Some(author) = self.author_for(&pin)? {
             replaces.truncate(MAX_REPLACED);
             let payload = AdditionPayload {
@@ -121,6 +131,9 @@ impl<'a> Editor<'a> {
             };
             return self.append(&author, Collection::Additions, &payload);
         }
+
+        // Any other node writes to its tables directly. Insert the new addition before discarding
+        // the old additions, so that the file is pinned throughout.
         self.meta(|meta| {
             let arrived = meta.now().as_secs();
             let addition = Addition {
@@ -139,7 +152,7 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
-    /// Adds the pin of a file whose lease has all its records.
+    /// Pins a file whose records are all in `lease` already, as after an upload.
     pub(super) fn add_with_lease(
         &mut self,
         file: Key,
@@ -147,8 +160,9 @@ impl<'a> Editor<'a> {
         bytes: u64,
         lease: LeaseId,
     ) -> Result<(), EditError> {
-        // The pin comes first, as it may be refused.
+        // Add the pin before attaching the lease, because the pin may be refused.
         self.add(file, pin, Some(bytes))?;
+
         let is_member = self.state.is_member();
         self.meta(|meta| {
             tables::attach(meta, file, lease, Some(bytes))?;
@@ -160,17 +174,19 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
-    /// Gives a value that the store has just leased a pin without a label.
+    /// Adds an unlabelled pin for an immutable value that the store has just leased.
     pub(in crate::files) fn add_value(&mut self, record: &Record) -> Result<(), EditError> {
         let key = record.key();
         let now = self.state.environment.now();
         let pin = PinRow::new(Reason::Label(String::new()), self.local_owner(), now);
+
         if self
             .meta(|meta| PINS.get(meta, [pin.tag(), key]))?
             .is_some()
         {
             return Ok(());
         }
+
         let lease = self.meta(|meta| {
             let lease = leases::new_id(meta, key)?;
             leases::add(meta, lease, key)?;
@@ -179,13 +195,14 @@ impl<'a> Editor<'a> {
         self.add_with_lease(key, pin, record.value().len() as u64, lease)
     }
 
-    /// Removes pins so that they can be restored.
+    /// Removes pins. They remain restorable for the undo period.
     pub(super) fn remove(&mut self, pins: &[(Key, PinRow)]) -> Result<(), EditError> {
         for pins in pins.chunk_by(|(_, one), (_, other)| one.owner == other.owner) {
             let mut ids = Vec::new();
             for (file, pin) in pins {
                 ids.extend(self.ids_of(*file, pin)?);
             }
+
             let Some(author) = self.author_for(&pins[0].1)? else {
                 for id in ids {
                     let file = self.meta(|meta| additions::remove(meta, id, None))?;
@@ -198,7 +215,7 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
-    /// Removes additions of the member in whose name `author` signs.
+    /// Removes additions by id. They must belong to the member on whose behalf `author` signs.
     pub(super) fn remove_ids(
         &mut self,
         author: &Author,
@@ -213,18 +230,21 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
-    /// Makes this member the owner of all pins that are not in the shared set: the pins from before
-    /// its membership, and the pins of another network. The store had the id `former`. Blocks.
+    /// Makes this member the owner of all pins that are not in the shared set, because they predate
+    /// its membership or come from another network. `former` is the node id that previously owned
+    /// the store. This call blocks.
     pub(in crate::files) fn adopt(&mut self, former: Option<NodeId>) -> Result<(), EditError> {
         let mut after = None;
         loop {
             let page = self.meta(|meta| ADDITIONS.list(meta, &[], after, PAGE_SIZE))?;
             after = page.last().map(|(id, _)| *id);
             for ([id], addition) in page {
+                // The id of a shared addition is the key of its entry in the store.
                 if !self.store.contains(&Slot::new(id, Kind::Immutable))? {
                     self.adopt_addition(AdditionId(id), addition, former)?;
                 }
             }
+
             self.entries.clear();
             self.state.unreported.lock().clear();
             self.store.flush()?;
@@ -232,7 +252,9 @@ impl<'a> Editor<'a> {
                 break;
             }
         }
-        // The names of members have no signed records.
+
+        // Clear `NAMES`, which tracks the signed records of names. Members do not use those
+        // records.
         self.meta(|meta| {
             for (key, _) in NAMES.list_all(meta, &[])? {
                 NAMES.remove(meta, key);
@@ -242,7 +264,8 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
-    /// The versions of another owner's name become files with that name as their label.
+    /// Replaces an addition with one that this member owns. A version of another owner's name
+    /// becomes an ordinary pin, labelled with that name.
     fn adopt_addition(
         &mut self,
         id: AdditionId,
@@ -261,6 +284,7 @@ impl<'a> Editor<'a> {
             },
             None => PinRow { owner, ..pin },
         };
+
         self.add(file, adopted, None)?;
         self.meta(|meta| {
             additions::discard(meta, id)?;
@@ -293,17 +317,20 @@ impl<'a> Editor<'a> {
         collection: Collection,
         payload: &impl Serialize,
     ) -> Result<(), EditError> {
-        // This also fails if the batch has no space for the rows of the entry.
+        // Check the author's quota. This call also fails if the current batch has no room for the
+        // entry's rows, before anything is written.
         let has_space = self.meta(|meta| quota::has_space(meta, author.id(), Some(collection)))?;
         if !has_space && collection == Collection::Additions {
             return Err(PinError::TooMany.into());
         }
+
         let payload = serde_json::to_vec(payload).expect("a payload consists of numbers and text");
         let signed = author.sign(collection, &payload, self.state.environment.now());
         let record = signed.map_err(|error| PinError::Node(error.into()))?;
         if !self.store.put(Put::new(&record))?.is_acknowledgement() {
             return Err(PinError::Node(NodeError::NotLeased).into());
         }
+
         let value = record.value();
         let entry = SignedEntry::parse(&value).expect("the entry was just signed");
         let files = self.meta(|meta| {

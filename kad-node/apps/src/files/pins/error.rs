@@ -17,8 +17,8 @@ pub enum PinError {
     /// The number of versions to keep is not between 1 and [`MAX_KEEP`].
     #[error("the number of versions to keep must be 1 to {MAX_KEEP}")]
     Keep,
-    /// `keep` was given for following a name of this node or of its network of members. It would
-    /// remove the original versions, not their copies on a mirror.
+    /// `keep` was given when following a name that belongs to this node or to its network of
+    /// members. It would remove the original versions rather than a mirror's copies.
     #[error("{0} is not a mirrored name, so following it cannot limit its versions")]
     NotAMirror(Name),
     /// The pin does not exist, or was removed during the operation.
@@ -33,16 +33,16 @@ pub enum PinError {
     /// The network of members has no such name.
     #[error("the network has no name {0}")]
     UnknownSharedName(Name),
-    /// The name has no owner, this node has no such name, and these names have its spelling.
+    /// The name was given without an owner, and matches these names of several other owners.
     #[error("the name is ambiguous: it could be {}", list(.0))]
     Ambiguous(Vec<Name>),
-    /// The owner of the name stands for no member.
+    /// The owner of the name could not be resolved to a member.
     #[error(transparent)]
     Owner(#[from] ResolveError),
     /// The new version is empty, and the current version is not. Nothing was pinned.
     #[error("the input is empty, and the current version of {} is not", .0.salt())]
     Empty(Name),
-    /// The signed record with this name has another content than the key of a file.
+    /// The signed record with this name does not contain the key of a file.
     #[error("{0} is a signed record that does not point to a file")]
     NotAName(Name),
     /// The current version of the name is encrypted, and the new version has another secret or
@@ -67,7 +67,7 @@ pub enum PinError {
     /// No key of this member was revoked, so it has nothing to recover from.
     #[error("the member {0} was never revoked")]
     NotRevoked(MemberName),
-    /// The time of a recovery is in the future, or before this node has first met another member.
+    /// The time to recover to is in the future, or before this node first contacted another member.
     #[error(
         "this node does not know the pins of that time, as it is in the future or before the node has joined"
     )]
@@ -112,6 +112,8 @@ pub enum PinError {
 }
 
 impl PinError {
+    /// Classifies a failed download: `Incomplete` if only parts of the file are unavailable, and
+    /// `Get` otherwise.
     pub(super) fn of_download(root: Key, error: GetFileError) -> Self {
         match error {
             GetFileError::Lookup { key, .. } if key == root => Self::Get(error),
@@ -137,7 +139,7 @@ impl From<PinError> for PutFileError {
         match error {
             PinError::Put(error) => error,
             PinError::Node(source) | PinError::NotShared { source, .. } => Self::Pin(source),
-            // Only the limit of pins remains.
+            // The only other error that a put can return is the pin limit.
             _ => Self::Pin(NodeError::StoreFull),
         }
     }

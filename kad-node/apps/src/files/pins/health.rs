@@ -1,4 +1,7 @@
-//! The part of a health check that concerns pins.
+//! The health check for pins, which finds unreadable, incomplete and under-replicated files.
+//!
+//! It builds on the DHT's *census*, the count of replicas of the records that this node holds, and
+//! adds the pinned chunks that the census does not cover.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,10 +17,10 @@ use super::replicas::{FileReplicas, Task};
 use super::{Pin, PinFilter, PinKind, Pins, list};
 use crate::files::tables::{self, FILES, INCOMPLETE, PAGE_SIZE};
 
-/// The longest wait for a member to check the files of new pins.
+/// How long to wait for a member to check newly pinned files.
 const QUICK_PINS: Duration = Duration::from_secs(1);
 
-/// The files that a problem names.
+/// The maximum number of files that a problem lists by name.
 const MAX_NAMED: usize = 5;
 
 /// A reason why the pins of a node are not healthy; see
@@ -26,7 +29,7 @@ const MAX_NAMED: usize = 5;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PinProblem {
-    /// No node that answers has some chunks of these files.
+    /// Some chunks of these files are not available from any reachable node.
     #[error("{} unreadable, as chunks are missing: {}", .0.subject("is", "are"), .0)]
     Unreadable(AffectedFiles),
     /// This node has not fetched or checked all records of these files.
@@ -38,7 +41,7 @@ pub enum PinProblem {
     Incomplete {
         /// The files.
         files: AffectedFiles,
-        /// Why the download of one of them has failed; `None` if no download has.
+        /// The error of one failed download, or `None` if no download has failed.
         error: Option<String>,
     },
     /// Chunks of these files [lack replicas](FileReplicas::is_under_replicated).
@@ -46,14 +49,14 @@ pub enum PinProblem {
     UnderReplicated(AffectedFiles),
 }
 
-/// The pinned files that have a [`PinProblem`]. [`Pins::replicas`] and [`Pins::list`] cover all of
-/// them.
+/// The pinned files that have a [`PinProblem`]. Use [`Pins::replicas`] or [`Pins::list`] for the
+/// full list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AffectedFiles {
     /// The number of files.
     pub count: u64,
-    /// One pin each of up to 5 of the files.
+    /// Up to 5 of the files, each represented by one of its pins.
     pub first: Vec<Pin>,
 }
 
@@ -93,6 +96,7 @@ impl fmt::Display for AffectedFiles {
                 _ => write!(f, "{label:?} ({start})")?,
             }
         }
+
         match self.count.saturating_sub(self.first.len() as u64) {
             0 => Ok(()),
             more => write!(f, ", and {more} more"),
@@ -113,6 +117,7 @@ impl Pins<'_> {
         if !node.is_member() {
             return Ok(());
         }
+
         let mut changes = self.changes();
         node.retry_pins();
         let deadline = Instant::now() + QUICK_PINS;
@@ -128,14 +133,17 @@ impl Pins<'_> {
         Ok(())
     }
 
-    /// Finds the files with a problem. Unless the node `is_degraded`, its own chunks have their
-    /// replicas.
+    /// Finds the pinned files that have a problem. If `is_degraded` is false, the census has found
+    /// no missing replicas of the chunks that this node holds.
     pub(in crate::files) async fn check_health(
         self,
         is_degraded: bool,
     ) -> Result<Vec<ApplicationProblem>, NodeError> {
         let replicas = self.count_for_health(is_degraded).await?;
         let mut incomplete = self.incomplete_files().await?;
+
+        // Report each file only under its worst problem: unreadable, then incomplete, then
+        // under-replicated.
         let mut unreadable = Vec::new();
         let mut under_replicated = Vec::new();
         for file in replicas {
@@ -153,7 +161,9 @@ impl Pins<'_> {
         let error = incomplete.values().find_map(Clone::clone);
         let files = self.affected(incomplete.into_keys().collect()).await?;
         problems.extend(files.map(|files| PinProblem::Incomplete { files, error }));
-        // Without peers all files have one replica, which the census has reported.
+
+        // Skip this problem on a degraded node without peers. Every file has a single replica
+        // there, which the census has already reported.
         if !is_degraded || !self.node.peers().contacts().await?.is_empty() {
             let files = self.affected(under_replicated).await?;
             problems.extend(files.map(PinProblem::UnderReplicated));
@@ -161,7 +171,7 @@ impl Pins<'_> {
         Ok(problems.into_iter().map(Into::into).collect())
     }
 
-    /// The files that would be unreadable without a peer.
+    /// Reports the files that would become unreadable if `peer` were lost.
     pub(in crate::files) async fn check_loss_of(
         self,
         peer: NodeId,
@@ -171,14 +181,16 @@ impl Pins<'_> {
         let read = self
             .survey(files, Task::ReadWithout(peer), &mut |_| ())
             .await?;
+
         let lost = read.files.iter().filter(|file| file.missing_chunks > 0);
         let lost = self.affected(lost.map(|file| file.key).collect()).await?;
         Ok(lost.map(|files| PinProblem::Unreadable(files).into()))
     }
 
-    /// Counts the chunks that the census does not cover, and all chunks if files have to be named.
+    /// Counts the replicas of the chunks that the census does not cover. A degraded node counts all
+    /// chunks, so that it can name the affected files.
     async fn count_for_health(self, is_degraded: bool) -> Result<Vec<FileReplicas>, NodeError> {
-        // In an open network, the census is a sample.
+        // In an open network, the census covers only a sample, so count all chunks there too.
         let task = if is_degraded || self.node.diagnostics().network_kind() == NetworkKind::Open {
             Task::Count
         } else {
@@ -200,11 +212,13 @@ impl Pins<'_> {
             .collect())
     }
 
-    /// Lets the node restore the missing chunks of a page of these files from parity, if they have any.
+    /// Schedules a background check for up to `PAGE_SIZE` of these files. The check rebuilds
+    /// missing chunks if a file has parity.
     async fn request_checks(self, files: &[Key]) -> Result<(), NodeError> {
         if files.is_empty() || self.node.members().is_isolated() {
             return Ok(());
         }
+
         let page = Vec::from_iter(files.iter().copied().take(PAGE_SIZE));
         let request = move |store: &mut Store| {
             store.update_meta(|meta| {
@@ -220,6 +234,7 @@ impl Pins<'_> {
         if files.is_empty() {
             return Ok(None);
         }
+
         let node = self.node.clone();
         let affected = self.node.internals().read_meta(move |meta| {
             let mut count = 0;

@@ -19,7 +19,7 @@ use crate::files::tables::{
 };
 use crate::members::NameOrId;
 
-/// The most pins of a page.
+/// The maximum number of pins in a page.
 pub const MAX_PAGE: usize = 1000;
 
 /// A pin.
@@ -32,8 +32,8 @@ pub struct Pin {
     pub kind: PinKind,
     /// The label of a file, or the name of a version with its owner. May be empty.
     pub label: String,
-    /// The member that owns the pin of a file. Outside a network of members, a version has the id of
-    /// the node that publishes its name. All other pins have none.
+    /// The member that owns the pin. Outside a network of members, this is the publisher's node id
+    /// for a version of a name, and `None` for any other pin.
     pub owner: Option<NameOrId>,
     /// Whether the pin has no owner, or this node is its owner.
     pub is_own: bool,
@@ -41,10 +41,10 @@ pub struct Pin {
     pub version: Option<u64>,
     /// When the pin was added.
     pub since: UnixTime,
-    /// The size of a file in bytes, once it is known. A node that has downloaded an encrypted file
-    /// counts its padding.
+    /// The size of the file in bytes, once it is known. For an encrypted file that this node has
+    /// downloaded, the size includes the padding.
     pub bytes: Option<u64>,
-    /// Whether this node has all of it.
+    /// How far this node has got with pinning the file.
     pub state: PinState,
 }
 
@@ -64,11 +64,11 @@ pub enum PinState {
     Queued,
     /// The download has pinned this number of bytes.
     Pinning(u64),
-    /// This node has all of it. Among members: this node has done its part, and has missed no
-    /// chunk.
+    /// This node has the whole file. On a member, it means that the node keeps its share of the
+    /// chunks, and has found no chunk missing.
     Pinned,
-    /// The last download failed with this message. The node retries after 5 s at first, and after
-    /// 10 min at most.
+    /// The last download failed with this message. The node retries with exponential backoff, from
+    /// 5 s up to 10 min.
     Failed(String),
     /// The pin was removed, and can be [restored](Pins::restore).
     Removed {
@@ -106,7 +106,7 @@ impl PinFilter {
         }
     }
 
-    /// The bytes with which the tags of the selected pins begin.
+    /// The common prefix of the tags of all selected pins.
     fn prefix(&self) -> Vec<u8> {
         match self {
             Self::All | Self::Key(_) => Vec::new(),
@@ -133,9 +133,11 @@ pub struct PinPage {
 pub struct Cursor([Key; 2]);
 
 impl Pins<'_> {
-    /// A page of at most `limit` pins, from 1 to [`MAX_PAGE`]. Reads no record. Before the first
-    /// page, a member compares its list with those of the members that answer, for at most 2 s, or
-    /// 30 s after its start.
+    /// Returns a page of up to `limit` pins, without reading any record. `limit` is clamped between
+    /// 1 and [`MAX_PAGE`].
+    ///
+    /// Before returning the first page, a member synchronizes its list with the reachable members.
+    /// It waits up to 2 s for that, or up to 30 s if it has just started or was isolated.
     ///
     /// # Errors
     /// [`NodeError::Store`].
@@ -148,11 +150,13 @@ impl Pins<'_> {
         if after.is_none() {
             self.refresh().await?;
         }
+
         let node = self.node.clone();
         let filter = self.resolve_filter(filter);
         let after = after.map(|after| after.0);
         let limit = limit.clamp(1, MAX_PAGE);
         let page = self.node.internals().read_meta(move |meta| {
+            // Read one extra row to find out whether there is another page.
             let rows = match filter {
                 PinFilter::Key(key) => rows_of_key(meta, key, after.map(|[tag, _]| tag), limit + 1),
                 _ => PINS.list_from(meta, &filter.prefix(), after, limit + 1),
@@ -166,9 +170,12 @@ impl Pins<'_> {
         page.await
     }
 
-    /// Like [`list`](Self::list), for the removed pins that can still be [restored](Self::restore). A
-    /// page has all removed pins of each of its files, so it can exceed `limit`. A member asks the other
-    /// members, and leaves out the files that they no longer have. So a page before the last can be empty.
+    /// Like [`list`](Self::list), but returns the removed pins that can still be
+    /// [restored](Self::restore).
+    ///
+    /// The pins of one file are never split across pages, so a page can exceed `limit`. A member
+    /// omits files whose data the members no longer have, so a page can be empty even if more pages
+    /// follow.
     ///
     /// # Errors
     /// [`NodeError::Store`].
@@ -181,11 +188,13 @@ impl Pins<'_> {
         if after.is_none() {
             self.refresh().await?;
         }
+
         let after = after.map(|Cursor([_, file])| file);
         let (removals, last) = self
             .removals(filter, after, limit.clamp(1, MAX_PAGE))
             .await?;
         let removals = Box::pin(self.without_deleted(removals)).await?;
+
         let describe = |removal| describe_removal(self.node, removal);
         Ok(PinPage {
             pins: removals.into_iter().map(describe).collect(),
@@ -193,8 +202,8 @@ impl Pins<'_> {
         })
     }
 
-    /// The removed pins of the files after `after`. If there are `limit` or more, it also returns the
-    /// last file that was read.
+    /// Returns the restorable removals of the files whose keys follow `after`. If the scan stops at
+    /// `limit`, also returns the last file read, as the cursor for the next call.
     pub(super) async fn removals(
         self,
         filter: PinFilter,
@@ -211,9 +220,11 @@ impl Pins<'_> {
                 });
                 Ok::<_, StoreError>(all)
             };
+
             if let PinFilter::Key(file) = filter {
                 return Ok((of_file(file)?, None));
             }
+
             let mut found = Vec::new();
             while found.len() < limit {
                 after = removals::next_file(meta, after)?;
@@ -225,7 +236,7 @@ impl Pins<'_> {
         found.await
     }
 
-    /// Replaces the id of a member by its name.
+    /// If the filter gives a name's owner as a node id, replaces the id with the member's name.
     fn resolve_filter(self, filter: PinFilter) -> PinFilter {
         match filter {
             PinFilter::Name(name) if name.owner().is_some() => {
@@ -253,6 +264,7 @@ impl Pins<'_> {
         let Some(owner) = self.local_owner() else {
             return self.contains(key).await;
         };
+
         let found = self.node.internals().read_meta(move |meta| {
             for (_, pin) in pins_of_file(meta, key)? {
                 if pin.owner.as_ref() == Some(&owner) || FOLLOWED.has_any(meta, pin.tag())? {
@@ -280,6 +292,7 @@ impl Pins<'_> {
                     keys.extend(pins.into_iter().map(|([_, key], _)| key));
                 }
             }
+
             let mut files = Vec::new();
             for key in keys {
                 files.extend(FILES.get(meta, [key])?.map(|file| (key, file.lease)));
@@ -333,6 +346,7 @@ pub(super) fn label_or_default(
     if let Some(given) = given {
         return Ok(given);
     }
+
     let labelled = rows_of_key(meta, key, None, PAGE_SIZE)?
         .into_iter()
         .map(|(_, pin)| pin)
@@ -353,6 +367,7 @@ pub(super) fn describe(
     let leases = &node.files_state().leases;
     let progress = file.and_then(|file| leases.borrow().get(&file.lease)?.progress);
     pin.bytes = file.and_then(|file| file.bytes);
+
     match (attempts, progress) {
         (None, _) => {}
         (Some(_), Some((done, total))) => {

@@ -1,7 +1,11 @@
 //! Names, which point to the newest version of a file.
 //!
-//! A name consists of the pins of its versions (`tables/names.rs`). Members share these pins. Other
-//! nodes publish and follow names with signed records (`records.rs`).
+//! A name is stored as the pins of its versions, and points to the newest of them (see
+//! `tables/names.rs`). Members share their pins, so they need nothing else to resolve each other's
+//! names. Other nodes publish and follow names through signed records (see `records.rs`).
+//!
+//! The `naming` lock serializes changes to this node's names, so that concurrent puts cannot choose
+//! the same version number.
 
 use futures::future::select_all;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -22,17 +26,18 @@ use crate::members::{NameOrId, ResolveError};
 /// The greatest value of `keep`. Without `keep`, only space limits the versions of a name.
 pub const MAX_KEEP: u16 = 1000;
 
-/// The value of the record is this prefix and the key in hexadecimal.
+/// The signed record of a name contains this prefix, followed by the file's key in hexadecimal.
 pub(super) const PREFIX: &str = "kad:";
 
 /// The names of a node, as returned by [`AppNode::names`](crate::AppNode::names).
 ///
-/// Each name has an owner, and only the owner changes it. A name without an owner stands for this
-/// node's own name. If this node has no such name, a read takes the only name with that spelling that
-/// the node knows.
+/// Each name has an owner, and only the owner can change it. A name given without an owner refers
+/// to this node's own name. If this node has no such name, a read falls back to another owner's
+/// name, provided that the node knows exactly one match.
 ///
 /// In a network of [members](crate::members), the owner is a member: `docs@home`. The name never
-/// expires, and outlasts its owner. A version by a valid key is newer than any version by a revoked key.
+/// expires, even if its owner is gone. A version signed by a valid key counts as newer than any
+/// version signed by a revoked key.
 ///
 /// In other networks, the owner is a node id, and the name is a signed record with the value
 /// `kad:KEY`. It never contains the secret of an encrypted file. Its owner republishes it, and it
@@ -99,8 +104,8 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Whether an empty file may replace a version with content. Default false, as the input of a
-    /// program that has failed is often empty.
+    /// Sets whether an empty file may replace a non-empty version. Defaults to false, because empty
+    /// input often means that the program producing it has failed.
     #[must_use]
     pub const fn allow_empty(self, allows_empty: bool) -> Self {
         Self {
@@ -109,9 +114,9 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Stores and pins a file, and points a name of this node to it once the file has its replicas.
-    /// The file of the current version makes no new version. All versions stay pinned until they are
-    /// [pruned](Self::prune).
+    /// Stores and pins a file, and points one of this node's names to it once the file is
+    /// replicated. Storing the current file again does not create a new version. All versions stay
+    /// pinned until they are [pruned](Self::prune).
     ///
     /// If the current version is encrypted, [`PutFileOptions::secret`] must be its secret, so that
     /// one saved secret reads all versions. Only [`publish`](Self::publish) changes the secret of a
@@ -145,17 +150,22 @@ impl<'a> Names<'a> {
         let node = pins.node;
         let name = self.prepare_write(name).await?;
         check_secret(node, &name, options.secret.as_ref()).await?;
+
         let secret = options.secret.clone();
         let put = options.put;
         let tag = table::tag(&name);
         let mut upload = pins.upload(Some(tag), reader, options, progress).await?;
 
         let guard = node.files_state().naming.lock().await;
-        // Another put may have changed the name during the upload.
+
+        // Check the secret again, because another put may have changed the name during the upload.
         check_secret(node, &name, secret.as_ref()).await?;
         if upload.stored.bytes == 0 && !self.allows_empty && self.has_content(&name).await? {
             return Err(PinError::Empty(name));
         }
+
+        // Commit the pin together with an "unpublished" mark. If the node crashes before it writes
+        // the name's record, the background task sees the mark and publishes the version.
         let version = self.next_version(name, upload.stored.key).await?;
         let pin = PinRow::version(&version.name, version.version, node.now());
         let mark = self.mark_unpublished(&version.name);
@@ -167,6 +177,7 @@ impl<'a> Names<'a> {
             mark(editor)
         });
         let entries = pinned.await?;
+
         let written = self.write_record(&version, put).await;
         written.map_err(|source| PinError::Unconfirmed {
             file: Box::new(upload.stored.reference()),
@@ -178,8 +189,8 @@ impl<'a> Names<'a> {
         Ok((upload.stored, version))
     }
 
-    /// Like [`put`](Self::put), for a file that is pinned: an older version, or a file with another
-    /// secret.
+    /// Points a name to a file that is already pinned, such as an older version or a file with a
+    /// different secret. Otherwise like [`put`](Self::put).
     ///
     /// # Errors
     /// As for [`put`](Self::put), and [`PinError::NotPinned`].
@@ -187,6 +198,7 @@ impl<'a> Names<'a> {
         let node = self.pins.node;
         let name = self.prepare_write(name).await?;
         self.pins.wait_for_file(file, &mut |_| ()).await?;
+
         let _guard = node.files_state().naming.lock().await;
         let version = self.next_version(name, file).await?;
         let pin = PinRow::version(&version.name, version.version, node.now());
@@ -196,6 +208,7 @@ impl<'a> Names<'a> {
             mark(editor)
         });
         edited.await?;
+
         let written = Box::pin(self.write_record(&version, PutOptions::default())).await;
         written.map_err(|source| PinError::Unconfirmed {
             file: Box::new(file.into()),
@@ -208,10 +221,10 @@ impl<'a> Names<'a> {
     /// `keep - 1` of them. Returns the unpinned versions, the newest first. They can be
     /// [restored](Pins::restore).
     ///
-    /// The latest version that this node has [put](Self::put) with [all its
-    /// replicas](kad_dht::ReplicaCount::is_complete) stays too, or the oldest version if there is no such
-    /// version. Otherwise the loss of one machine could leave no good version. Call it only for a
-    /// version that has all its content.
+    /// One more version may be kept, so that losing a single machine cannot destroy every good
+    /// version: the latest version that this node has [put](Self::put) with [all its
+    /// replicas](kad_dht::ReplicaCount::is_complete), or else the oldest version. Call this method
+    /// only if the content of `newest` is complete.
     ///
     /// # Errors
     /// [`PinError::Keep`], [`PinError::NotOwner`], [`PinError::NotPinned`] if `newest` is not a
@@ -227,11 +240,13 @@ impl<'a> Names<'a> {
     ) -> Result<Vec<Version>, PinError> {
         check_keep(Some(keep))?;
         let name = self.own_name(name)?;
+
         let _guard = self.pins.node.files_state().naming.lock().await;
         let versions = self.versions(&name).await?;
         let position = versions.iter().position(|(file, _)| *file == newest);
         let kept = position.ok_or(PinError::NotPinned)? + usize::from(keep);
 
+        // Always keep the latest fully replicated version, or else the oldest version.
         let tag = table::tag(&name);
         let rows = self
             .pins
@@ -256,12 +271,13 @@ impl<'a> Names<'a> {
         Ok(dropped)
     }
 
-    /// The version that a name points to. For a followed name outside a network of members, this is
-    /// the latest version that this node has completely, which outlasts the record.
+    /// Returns the version that a name points to. For a followed name outside a network of members,
+    /// this is the latest version that this node has fully downloaded, even if the name's record
+    /// has expired.
     ///
-    /// A name that this node knows needs no peer. A member asks the other members only for an unknown
-    /// name, and while it has compared its pins with none of them. No quorum confirms the result,
-    /// so a node that is cut off may return an earlier version.
+    /// A name that this node knows is resolved locally. A member asks the other members only if the
+    /// name is unknown, or if its pins are not synchronized with any of them. No quorum confirms
+    /// the result, so a node that is cut off may return an earlier version.
     ///
     /// # Errors
     /// [`PinError::UnknownName`], [`PinError::UnknownSharedName`], [`PinError::Ambiguous`],
@@ -273,9 +289,12 @@ impl<'a> Names<'a> {
         {
             return Ok(version);
         }
+
         if !node.is_member() {
             return Ok(Box::pin(self.read_record(name)).await?.0);
         }
+
+        // This member's list may be out of date, so synchronize it and look again.
         Box::pin(self.pins.refresh()).await?;
         match self.current(name).await? {
             Some(version) => Ok(version),
@@ -309,9 +328,10 @@ impl<'a> Names<'a> {
         let was_pinned = self.is_pinned(name).await?;
         let version = self.follow_in_background(name, keep).await?;
         let verified = self.pins.wait_for_file(version.key, &mut progress).await;
+
         if self.pins.node.is_member() {
             if is_too_large(&verified) {
-                // Further versions would not fit either.
+                // Stop keeping full copies, because later versions would not fit either.
                 self.set_followed(&version.name, Some(false)).await?;
             }
         } else if verified.is_ok() {
@@ -337,9 +357,11 @@ impl<'a> Names<'a> {
         if keep.is_some() && (node.is_member() || self.is_own(&self.select(name).await?)) {
             return Err(PinError::NotAMirror(name.clone()));
         }
+
         if !node.is_member() {
             return Box::pin(self.mirror(&self.select(name).await?, keep)).await;
         }
+
         self.pins.refresh().await?;
         let version = self.resolve(name).await?;
         let is_local = self.pins.is_local || self.followed(&version.name).await? == Some(true);
@@ -348,11 +370,12 @@ impl<'a> Names<'a> {
         Ok(version)
     }
 
-    /// The current version of a name, once it has one, and then its changes; `None` means that the
-    /// name was removed, or has expired. Versions that follow each other quickly may be skipped.
+    /// Streams the current version of a name, as soon as there is one, and then each change. `None`
+    /// means that the name was removed or has expired. Versions published in quick succession may
+    /// be skipped.
     ///
-    /// Among members, a name without an owner has no version while it is ambiguous. In other networks
-    /// it is this node's own name.
+    /// Among members, a name given without an owner yields no version while it is ambiguous. In
+    /// other networks, it refers to this node's own name.
     ///
     /// # Errors
     /// [`PinError::Owner`]. The errors of the stream are those of a [`Watch`](kad_dht::Watch).
@@ -364,6 +387,7 @@ impl<'a> Names<'a> {
         if !node.is_member() {
             return self.watch_record(name);
         }
+
         let collections = [
             Collection::Additions,
             Collection::Removals,
@@ -381,6 +405,7 @@ impl<'a> Names<'a> {
                 if current != known {
                     return Ok(Some((current.clone(), (node, name, changes, current))));
                 }
+
                 let changed = changes
                     .each_mut()
                     .map(|changes| Box::pin(changes.changed()));
@@ -403,6 +428,7 @@ impl<'a> Names<'a> {
             Err(PinError::Node(error)) => return Err(error),
             Err(_) => return Ok(false),
         };
+
         if !self.pins.node.is_member() {
             return Ok(self.row(&name).await?.is_some());
         }
@@ -427,23 +453,28 @@ impl<'a> Names<'a> {
     pub async fn remove(self, name: &Name) -> Result<Unpinned, PinError> {
         self.pins.refresh().await?;
         let name = self.qualify(name)?;
+
         let _guard = self.pins.node.files_state().naming.lock().await;
         let versions = self.versions(&name).await?;
         if versions.is_empty() {
             return Err(PinError::NotPinned);
         }
+
+        // Another member's name cannot be removed, but this node can stop following it.
         if let Err(error) = self.pins.check_owner(name.owner()) {
             self.followed(&name).await?.ok_or(error)?;
             self.set_followed(&name, None).await?;
             return Ok(Unpinned::default());
         }
+
         if !self.pins.node.is_member() {
             Box::pin(self.withdraw(&name)).await?;
         }
         self.pins.remove_all(versions).await
     }
 
-    /// The name with its owner as the pins have it. A name without an owner is this node's own.
+    /// Returns the name with its owner in the form that pins use: a member name if there is one,
+    /// and otherwise a node id. The owner defaults to this node.
     pub(super) fn qualify(self, name: &Name) -> Result<Name, PinError> {
         let node = self.pins.node;
         let members = node.members();
@@ -458,7 +489,7 @@ impl<'a> Names<'a> {
         Ok(name.with_owner(owner))
     }
 
-    /// Whether this node owns a name that includes its owner.
+    /// Whether this node owns `name`, which must already be qualified with its owner.
     pub(super) fn is_own(self, name: &Name) -> bool {
         let node = self.pins.node;
         name.owner() == Some(&node.members().name_or_id(node.id()))
@@ -473,7 +504,9 @@ impl<'a> Names<'a> {
         Ok(name)
     }
 
-    /// Like [`own_name`](Self::own_name), and learns the versions that this node may have forgotten.
+    /// Like [`own_name`](Self::own_name), but also prepares for a new version. A member
+    /// synchronizes its pins, in case it has lost earlier versions. Any other node checks that a
+    /// new name would not overwrite an unrelated signed record.
     async fn prepare_write(self, name: &Name) -> Result<Name, PinError> {
         let name = self.own_name(name)?;
         if self.pins.node.is_member() {
@@ -486,18 +519,21 @@ impl<'a> Names<'a> {
         Ok(name)
     }
 
-    /// The name with the owner that a read takes.
+    /// Qualifies a name for reading. If no owner is given, prefers this node's own name, and then
+    /// the only known name that matches.
     async fn select(self, name: &Name) -> Result<Name, PinError> {
         let exact = self.qualify(name)?;
         if name.owner().is_some() {
             return Ok(exact);
         }
+
         let name = name.clone();
         let node = self.pins.node;
         let known = node
             .internals()
             .read_meta(move |meta| table::with_spelling(meta, &name));
         let mut known = known.await?;
+
         if known.contains(&exact) {
             return Ok(exact);
         }
@@ -508,7 +544,8 @@ impl<'a> Names<'a> {
         Ok(known.pop().unwrap_or(exact))
     }
 
-    /// The current version of a name, by this node's pins.
+    /// Returns the current version according to the local pins. A mirror skips versions that it has
+    /// never fully downloaded.
     async fn current(self, name: &Name) -> Result<Option<Version>, PinError> {
         let name = self.select(name).await?;
         let node = self.pins.node.clone();
@@ -524,7 +561,7 @@ impl<'a> Names<'a> {
         Ok(current.await?)
     }
 
-    /// The files and pins of the versions of a name with its owner, the newest first.
+    /// Returns the file and the pin of each version of a qualified name, newest first.
     pub(super) async fn versions(self, name: &Name) -> Result<Vec<(Key, PinRow)>, NodeError> {
         let name = name.clone();
         let node = self.pins.node.clone();
@@ -537,7 +574,8 @@ impl<'a> Names<'a> {
         versions.await
     }
 
-    /// Whether a file is the current version of a name, or the version that a mirror fetches.
+    /// Whether a file is the current version of a name, or a newer version that a mirror is still
+    /// downloading.
     pub(super) async fn needs(self, name: &Name, file: Key) -> Result<bool, PinError> {
         let newest = self.versions(name).await?.first().map(|(file, _)| *file);
         let current = self.current(name).await?.map(|version| version.key);

@@ -1,7 +1,14 @@
 //! The background task that completes pins, follows names, releases leases, and notices lost
 //! replicas.
 //!
-//! All its work is listed in the store, so it continues after a restart.
+//! The task runs these loops concurrently:
+//!
+//! - `complete_pins` downloads incomplete files, and releases the leases that no file needs.
+//! - `follow_names` and `publish_names` keep pins in sync with the signed records of names. A
+//!   member runs `upkeep::follow_holders` instead.
+//! - `count_replicas` looks for lost replicas, which triggers their repair.
+//!
+//! All pending work is listed in the store's tables, so it resumes after a restart.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,7 +34,7 @@ use crate::files::tables::leases::{Ending, UNOWNED};
 use crate::files::tables::{Attempts, FILES, INCOMPLETE, NAMES, PAGE_SIZE};
 use crate::table::Table;
 
-/// Downloads that run or wait for their turn. Further files wait in the store.
+/// The maximum number of download tasks. Any other incomplete files wait in the store.
 const MAX_DOWNLOADS: usize = 32;
 
 /// The delay after the first failed download of a file, which doubles up to [`MAX_RETRY_DELAY`].
@@ -35,32 +42,34 @@ const MAX_DOWNLOADS: usize = 32;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// The shortest interval between two looks at the tables.
+/// The minimum interval between two scans of the tables.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The longest delay from a change of the table of names to the next look at it, and the number of
-/// own names that are read at a time.
+/// The maximum delay before a change to the table of names is noticed.
 const NAMES_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of this node's own names that are updated concurrently.
 const PARALLEL_NAMES: usize = 8;
 
-/// This node's own names are read after the start and then once an hour, unless a write was
-/// interrupted.
+/// How often this node checks the records of its own names, beginning at startup. A name whose
+/// write was interrupted is retried sooner.
 const OWN_NAMES_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The replicas of pins are counted after this time for each contact, as a count asks each node of
-/// a region.
+/// The interval between replica counts, per contact in the routing table. It grows with the number
+/// of contacts, because a count queries every node of a region.
 const COUNT_INTERVAL_PER_CONTACT: Duration = Duration::from_secs(10);
 
 /// The pause after a count lasts at least this many times as long as the count.
 const COUNT_PAUSE_FACTOR: u32 = 10;
 
-/// The running downloads. A download records its own failure, so its error is that of the store.
+/// The running downloads. A failed download is recorded in the store, so a task returns an error
+/// only if it cannot read or save that state.
 type Downloads = JoinSet<Result<(), NodeError>>;
 
 /// Runs until it is dropped.
 pub(crate) async fn run(node: AppNode) {
     // If joining fails, the downloads report that.
     let _ = node.joined().await;
+
     let names = async {
         if node.is_member() {
             upkeep::follow_holders(&node).await
@@ -71,10 +80,12 @@ pub(crate) async fn run(node: AppNode) {
     tokio::join!(complete_pins(&node), names, count_replicas(&node));
 }
 
+/// Releases unused leases and starts downloads, whenever the tables change or a retry is due.
 async fn complete_pins(node: &AppNode) -> Infallible {
     let mut downloads = JoinSet::new();
     let mut checked_rebuilds = 0;
     let mut row_changes = node.internals().storage().row_changes();
+
     loop {
         row_changes.mark_unchanged();
         let round = async {
@@ -94,6 +105,7 @@ async fn complete_pins(node: &AppNode) -> Infallible {
                 continue;
             }
         };
+
         let retry = sleep(next_retry);
         sleep(MIN_INTERVAL).await;
         tokio::select! {
@@ -115,7 +127,8 @@ fn collect_downloads(downloads: &mut Downloads) -> Result<(), NodeError> {
     result
 }
 
-/// Warns of an error of the store, unless the store has reported that it fails as a whole.
+/// Logs a failure. A store error is a warning, unless the store has already reported itself as
+/// failing.
 fn log_failure(node: &AppNode, error: &NodeError) {
     if matches!(error, NodeError::Store(_)) && node.local_store().error().is_none() {
         tracing::warn!(error = %ErrorChain(&error), "pins and names cannot be read or saved; the node keeps trying");
@@ -124,7 +137,7 @@ fn log_failure(node: &AppNode, error: &NodeError) {
     }
 }
 
-/// Lets the downloads check all pinned files if the database has lost commits since the last check.
+/// Schedules a check of all pinned files if the database has lost commits since the last call.
 async fn check_after_rebuild(node: &AppNode, checked: &mut u64) -> Result<(), NodeError> {
     let rebuilds = node.internals().storage().stats().rebuilds;
     if rebuilds > *checked {
@@ -134,7 +147,7 @@ async fn check_after_rebuild(node: &AppNode, checked: &mut u64) -> Result<(), No
     Ok(())
 }
 
-/// Releases the leases without a pinned file that no task uses.
+/// Releases the leases that belong to no pinned file, skipping any that a task has locked.
 async fn release_leases(node: &AppNode) -> Result<(), NodeError> {
     let mut unowned = pin!(rows(node, &UNOWNED));
     while let Some(([id], _)) = unowned.try_next().await? {
@@ -156,7 +169,7 @@ pub(super) async fn release_removed(node: &AppNode) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Returns the time until the next failed download is due.
+/// Starts a download for each incomplete file that is due. Returns the time until the next retry.
 async fn start_downloads(node: &AppNode, downloads: &mut Downloads) -> Result<Duration, NodeError> {
     let mut next_retry = Duration::MAX;
     let mut incomplete = pin!(rows(node, &INCOMPLETE));
@@ -166,21 +179,25 @@ async fn start_downloads(node: &AppNode, downloads: &mut Downloads) -> Result<Du
             next_retry = next_retry.min(node.internals().environment().until(due));
             continue;
         }
+
+        // Wait for a free slot. Downloads can take a long time, so keep releasing leases meanwhile.
         while downloads.len() >= MAX_DOWNLOADS {
             if timeout(RETRY_DELAY, downloads.join_next()).await.is_err() {
                 release_leases(node).await?;
             }
         }
+
         let node = node.clone();
         downloads.spawn(async move {
             let attempt = AssertUnwindSafe(download(&node, key, attempts)).catch_unwind();
             let Ok(result) = attempt.await else {
-                // The panic hook has logged the message. The failure delays the next attempt.
+                // The panic hook has logged the message. Record a failure, so that the next attempt
+                // backs off.
                 node.pins().record_panic(key).await;
                 return Ok(());
             };
             if result.is_err() {
-                // No row has changed, so nothing else would cause another attempt.
+                // Wake the loop explicitly, because no row has changed that would trigger a retry.
                 node.files_state().pinner.notify_one();
             }
             result
@@ -189,19 +206,23 @@ async fn start_downloads(node: &AppNode, downloads: &mut Downloads) -> Result<Du
     Ok(next_retry)
 }
 
-/// The time of the next attempt, unless it is due.
+/// Returns when to retry a failed download, or `None` if it is due now. Failures before
+/// `retry_before` skip the backoff.
 fn postponed_until(attempts: &Attempts, retry_before: UnixTime, now: UnixTime) -> Option<UnixTime> {
     let failed_at = UnixTime::from_secs(attempts.failed_at);
     // A restart or a new contact may have removed the cause of the failure.
     if failed_at < retry_before && retry_before <= now {
         return None;
     }
+
     let factor = 2_u32.saturating_pow(attempts.failures.saturating_sub(1));
     let due = failed_at + RETRY_DELAY.saturating_mul(factor).min(MAX_RETRY_DELAY);
-    // The clock may have been set back.
+
+    // If `now` is before the failure, the clock was set back, so retry immediately.
     (failed_at..due).contains(&now).then_some(due)
 }
 
+/// Makes one attempt to complete a file, unless another task has locked its lease.
 async fn download(node: &AppNode, key: Key, before: Attempts) -> Result<(), NodeError> {
     let pins = node.pins();
     let Some(lease) = pins
@@ -211,8 +232,10 @@ async fn download(node: &AppNode, key: Key, before: Attempts) -> Result<(), Node
     else {
         return Ok(());
     };
+
     match pins.download(key, lease, &mut |_| ()).await? {
         Some(Ok(())) if !node.is_member() => {
+            // If the file is a version of a followed name, older versions can now be unpinned.
             let page = pins.list(PinFilter::Key(key), None, MAX_PAGE).await?;
             for pin in page.pins {
                 if let (PinKind::Version, Ok(name)) = (pin.kind, pin.label.parse::<Name>())
@@ -234,6 +257,7 @@ async fn download(node: &AppNode, key: Key, before: Attempts) -> Result<(), Node
 async fn follow_names(node: &AppNode) -> Infallible {
     let mut tasks = BTreeMap::<Key, TaskGuard>::new();
     let mut row_changes = node.internals().storage().row_changes();
+
     loop {
         row_changes.mark_unchanged();
         let mut changed_pins = node.files_state().changed_pins.subscribe();
@@ -254,8 +278,11 @@ async fn follow_names(node: &AppNode) -> Infallible {
                 });
             }
         }
+
         sleep(MIN_INTERVAL).await;
-        // Uploads change rows all the time, so those changes are checked less often.
+
+        // React to a changed pin immediately, but to other row changes only after a delay, because
+        // uploads change rows all the time.
         let other_change = async {
             if !has_failed {
                 let _ = row_changes.changed().await;
@@ -269,12 +296,13 @@ async fn follow_names(node: &AppNode) -> Infallible {
     }
 }
 
-/// Updates a name after each change of its record, and again while a version is incomplete or the
-/// update fails.
+/// Follows one name. Updates its pins whenever its record changes, and polls with backoff while a
+/// version is incomplete or the update fails.
 async fn follow(node: AppNode, key: Key, name: Name) {
     let is_complete = || async { matches!(node.names().is_fetching(&name).await, Ok(false)) };
     let mut changes = node.signed().watch_by_key(key);
     let mut delay = Duration::MAX;
+
     loop {
         delay = match timeout(delay, changes.next()).await {
             Ok(Some(Ok(_))) => MIN_INTERVAL,
@@ -282,6 +310,9 @@ async fn follow(node: AppNode, key: Key, name: Name) {
             Ok(None) => return,
             Err(_) => delay.saturating_mul(2).min(NAMES_INTERVAL),
         };
+
+        // `update` ignores new versions during a download. Stop polling only if there was no
+        // download before or after the call, so that no version is missed.
         let was_complete = is_complete().await;
         match node.names().update(&name).await {
             Err(PinError::Node(error)) => {
@@ -293,16 +324,18 @@ async fn follow(node: AppNode, key: Key, name: Name) {
     }
 }
 
-/// Makes the pins and the records of this node's own names agree.
+/// Keeps the signed records of this node's own names in sync with their pins.
 async fn publish_names(node: &AppNode) -> Infallible {
     let mut row_changes = node.internals().storage().row_changes();
     let mut next_full_round = Instant::now();
+
     loop {
         row_changes.mark_unchanged();
         let is_full_round = Instant::now() >= next_full_round;
         if is_full_round {
             next_full_round = Instant::now() + OWN_NAMES_INTERVAL;
         }
+
         let mut has_unpublished = false;
         let updates = rows(node, &NAMES).try_for_each_concurrent(PARALLEL_NAMES, |(_, row)| {
             let is_own = node.names().is_own(&row.name);
@@ -321,6 +354,7 @@ async fn publish_names(node: &AppNode) -> Infallible {
         let has_failed = updated
             .inspect_err(|error| log_failure(node, error))
             .is_err();
+
         sleep(NAMES_INTERVAL).await;
         if !has_unpublished && !has_failed {
             let _ = timeout_at(next_full_round, row_changes.changed()).await;
@@ -328,11 +362,14 @@ async fn publish_names(node: &AppNode) -> Infallible {
     }
 }
 
-/// A count that misses replicas starts a repair. A storing node in a cluster needs no
-/// count, because a peer that has lost records compares its store with this node's.
+/// Periodically counts the replicas of pinned files, which starts a repair if any are missing.
+///
+/// A storing node in a trusted network skips the count, because a peer that has lost records finds
+/// them by comparing its store with this node's store.
 async fn count_replicas(node: &AppNode) -> Infallible {
     let mut pause = COUNT_INTERVAL_PER_CONTACT;
     let mut row_changes = node.internals().storage().row_changes();
+
     loop {
         sleep(pause).await;
         row_changes.mark_unchanged();
@@ -340,10 +377,12 @@ async fn count_replicas(node: &AppNode) -> Infallible {
             .internals()
             .read_meta(|meta| FILES.list(meta, &[], None, 1));
         if files.await.is_ok_and(|files| files.is_empty()) {
-            // The node has the sender.
+            // Nothing is pinned, so wait for a change. This cannot fail, as the node owns the
+            // sender.
             let _ = row_changes.changed().await;
             continue;
         }
+
         let Ok(stats) = node.diagnostics().stats().await else {
             continue;
         };
@@ -351,9 +390,10 @@ async fn count_replicas(node: &AppNode) -> Infallible {
         let is_compared =
             node.diagnostics().is_storing() && node.diagnostics().network_kind().is_trusted();
         if !is_compared {
-            // The next count makes up for a failure.
+            // Ignore a failure, since the count is repeated anyway.
             let _ = node.internals().count_republished().await;
         }
+
         pause = (COUNT_INTERVAL_PER_CONTACT * stats.core.contacts.max(1) as u32)
             .max(began.elapsed() * COUNT_PAUSE_FACTOR);
     }

@@ -1,7 +1,11 @@
-//! Outside a network of members, the signed records with which nodes publish and follow names.
+//! Publishes and follows names through signed records. Members do not use these records.
 //!
-//! The pins of a name's owner are the truth, and its record follows them, also after a crash. A
-//! follower pins each version that it finds, and serves the newest version that it has completely.
+//! The owner's pins are the source of truth. The owner first commits a new version and marks the
+//! name as unpublished, then writes the record, and finally clears the mark. After a crash, the
+//! mark makes the background task finish the write.
+//!
+//! A follower, or *mirror*, watches the record and pins each version that it finds. It serves the
+//! newest version that it has fully downloaded.
 
 use futures::future::ready;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
@@ -19,7 +23,8 @@ use crate::files::tables::{INCOMPLETE, NAMES, NameRow, PinRow, additions, names 
 use crate::members::NameOrId;
 
 impl Names<'_> {
-    /// The key of the record of a name, which belongs to this node unless it has another id.
+    /// Returns the key of a name's record. The owner is this node, unless the name includes a node
+    /// id.
     pub(super) fn record_key(self, name: &Name) -> Key {
         match name.owner() {
             Some(NameOrId::Id(owner)) => name.key(*owner),
@@ -47,6 +52,7 @@ impl Names<'_> {
         let Some(Change::Written(record)) = found else {
             return Err(PinError::UnknownName(name.clone()));
         };
+
         let version = Version {
             name: exact,
             version: record.version,
@@ -55,8 +61,8 @@ impl Names<'_> {
         Ok((version, record.expires))
     }
 
-    /// The number of the record of this node's name, and its file unless it is a deletion. `None` among
-    /// members, and if no record is found.
+    /// Reads the published version number of this node's name, and the file that it points to
+    /// (`None` for a tombstone). Returns `None` on a member, or if no record is found.
     pub(super) async fn published(
         self,
         name: &Name,
@@ -66,7 +72,8 @@ impl Names<'_> {
             return Ok(None);
         }
 
-        // The write that follows has its own quorum, and detects a newer version.
+        // Falling back to a quorum of 1 is safe, because the write that follows has its own quorum
+        // and detects a newer version.
         let read = || node.signed().get_by_key(self.record_key(name));
         let found = match read().await {
             Err(NodeError::QuorumNotMet { .. }) => read().quorum(1).await,
@@ -80,8 +87,8 @@ impl Names<'_> {
         }
     }
 
-    /// The step of an edit that makes the node publish the newest version of its name. It does nothing
-    /// among members.
+    /// Returns an edit step that marks a name as unpublished, so that the background task writes
+    /// its record if the caller does not. The step does nothing on a member.
     pub(super) fn mark_unpublished(
         self,
         name: &Name,
@@ -103,8 +110,8 @@ impl Names<'_> {
         }
     }
 
-    /// Points the record of this node's name to its newest version. It does nothing among members. The
-    /// caller holds the lock for naming.
+    /// Publishes `version` in the name's record, and clears the unpublished mark. Does nothing on a
+    /// member. The caller must hold the `naming` lock.
     pub(super) async fn write_record(
         self,
         version: &Version,
@@ -114,6 +121,7 @@ impl Names<'_> {
         if node.is_member() {
             return Ok(());
         }
+
         let name = &version.name;
         let value = version.value();
         let put = options.republish(true).ttl(node.rules().max_ttl);
@@ -124,18 +132,20 @@ impl Names<'_> {
             tokio::time::sleep(2 * node.internals().config().tuning.rewrite_interval).await;
             write().await?;
         }
+
         self.set_row(name, Some(NameRow::new(name.clone()))).await
     }
 
-    /// Stops publishing or following a name, and deletes the record of this node's own name. The caller
-    /// holds the lock for naming.
+    /// Stops publishing or following a name. If this node owns the name, also deletes its record.
+    /// The caller must hold the `naming` lock.
     pub(super) async fn withdraw(self, name: &Name) -> Result<(), NodeError> {
         let node = self.pins.node;
         if !self.is_own(name) {
             return self.set_row(name, None).await;
         }
-        // Without a number, the deletion would have the clock as its version, and so would all later
-        // versions of the name.
+
+        // Give the tombstone an explicit version. The default is a timestamp, and any later version
+        // of the name would have to continue from that huge number.
         let version = match self.next_version_number(name, None).await {
             Ok(version) => version,
             Err(NodeError::Query(_) | NodeError::QuorumNotMet { .. }) => {
@@ -145,11 +155,14 @@ impl Names<'_> {
             }
             Err(error) => return Err(error),
         };
-        // `Node::end_lease` would refuse, as the name still has its row.
+
+        // End the lease directly in the store. `LocalStore::end_lease` would refuse, because the
+        // name is still listed in `NAMES`.
         let slot = Slot::new(self.record_key(name), Kind::Signed);
         let end_lease = move |store: &mut Store| store.stop_republishing(&slot, true);
         node.internals().storage().shrink(end_lease).await?;
         self.set_row(name, None).await?;
+
         let deleted = node
             .signed()
             .delete(name.salt().as_bytes())
@@ -162,11 +175,12 @@ impl Names<'_> {
         Ok(())
     }
 
-    /// Publishes or follows a name again whose versions were restored.
+    /// Resumes publishing or following a name after its versions were restored.
     pub(super) async fn resume(self, name: &Name) -> Result<(), PinError> {
         if self.pins.node.is_member() || self.row(name).await?.is_some() {
             return Ok(());
         }
+
         if !self.is_own(name) {
             return Ok(self.set_row(name, Some(NameRow::new(name.clone()))).await?);
         }
@@ -176,9 +190,10 @@ impl Names<'_> {
         Ok(())
     }
 
-    /// Begins to follow a name with its owner, and pins its current version.
+    /// Starts following a qualified name, and pins its current version.
     pub(super) async fn mirror(self, name: &Name, keep: Option<u16>) -> Result<Version, PinError> {
         let (found, expires) = self.read_record(name).await?;
+
         let key = self.record_key(name);
         let edited = self.pins.edit_and_share(Queue::Writes, move |editor| {
             editor.meta(|meta| {
@@ -195,22 +210,24 @@ impl Names<'_> {
         edited.await
     }
 
-    /// Takes back the first version of a mirror, which could not be fetched.
+    /// Rolls back `mirror` after the first version could not be downloaded.
     pub(super) async fn stop_mirroring(self, version: &Version) -> Result<(), PinError> {
         self.set_row(&version.name, None).await?;
         let pin = PinRow::version(&version.name, version.version, self.pins.node.now());
         self.pins.discard(version.key, pin).await
     }
 
-    /// Makes the pins and the record of a name agree.
+    /// Reconciles the pins of a name with its signed record.
     pub(super) async fn update(self, name: &Name) -> Result<(), PinError> {
         if self.is_own(name) {
             return self.update_own(name).await;
         }
+
         let (found, expires) = self.read_record(name).await?;
         let key = self.record_key(name);
         let edited = self.pins.edit_and_share(Queue::Writes, move |editor| {
-            // A name that changes faster than its files arrive would never get a version.
+            // Let a running download finish before pinning a newer version. Otherwise a name that
+            // changes faster than its files download would never have a complete version.
             let is_downloading = editor.meta(|meta| {
                 let Some(file) = fetched_version(meta, &found.name)? else {
                     return Ok(false);
@@ -236,24 +253,30 @@ impl Names<'_> {
         let Some((row, (file, pin))) = self.row(name).await?.zip(newest) else {
             return Ok(());
         };
+
         let newest = version_of(name, file, &pin);
         match self.published(name).await? {
             Some((version, Some(file))) if version > newest.version => {
+                // The network is ahead of the local pins, so adopt its version.
                 let pin = PinRow::version(name, version, node.now());
                 let add = move |editor: &mut Editor<'_>| editor.add(file, pin, None);
                 self.pins.edit_and_share(Queue::Writes, add).await?;
             }
+            // Do not overwrite a tombstone or a different file that is at least as new.
             Some((version, other)) if version >= newest.version && other != Some(file) => {}
+            // The record is up to date.
             Some((version, _)) if version == newest.version && !row.is_unpublished => {}
+            // The record is missing or outdated, or its write was never confirmed.
             _ => return Ok(self.write_record(&newest, PutOptions::default()).await?),
         }
+
         if row.is_unpublished {
             self.set_row(name, Some(NameRow::new(name.clone()))).await?;
         }
         Ok(())
     }
 
-    /// Whether the newest version of a followed name has never been complete.
+    /// Whether the newest version of a followed name has yet to be fully downloaded.
     pub(super) async fn is_fetching(self, name: &Name) -> Result<bool, NodeError> {
         let name = name.clone();
         let node = self.pins.node;
@@ -263,12 +286,13 @@ impl Names<'_> {
         Ok(file.await?.is_some())
     }
 
-    /// Unpins the versions of a followed name beyond its number to keep, once the newest version is
+    /// Unpins all but the newest `keep` versions of a followed name, once the newest version is
     /// complete.
     pub(super) async fn settle(self, name: &Name) -> Result<(), PinError> {
         let Some(keep) = self.row(name).await?.and_then(|row| row.follower_keep) else {
             return Ok(());
         };
+
         let name = name.clone();
         let edited = self.pins.edit_and_share(Queue::Writes, move |editor| {
             if editor.meta(|meta| fetched_version(meta, &name))?.is_some() {
@@ -329,12 +353,14 @@ fn add_found(
     let Some(row) = editor.meta(|meta| NAMES.get(meta, [key]))? else {
         return Err(PinError::NotPinned.into());
     };
+
     let now = editor.meta(|meta| Ok(meta.now()))?;
     let versions = editor.meta(|meta| table::versions(meta, &found.name, &|_| false))?;
     let mut pin = PinRow::version(&found.name, found.version, now);
     if let Some((file, newest)) = versions.first() {
-        // A holder cannot roll a name back, but a name whose deletion has expired begins again at
-        // version 1.
+        // Ignore a version that is not newer, so that a holder cannot roll the name back. The
+        // exception is a deleted name, which starts again at version 1 once its tombstone has
+        // expired. Accept such a restart only after the last known record has expired.
         let is_newer = pin.version > newest.version;
         let has_restarted = !is_newer && found.key != *file && row.expires <= now.as_secs();
         if !is_newer && !has_restarted {
@@ -342,11 +368,13 @@ fn add_found(
         }
         pin.restarts = newest.restarts.saturating_add(has_restarted.into());
     }
+
     editor.add(found.key, pin, None)?;
     editor.meta(|meta| {
         let expires = expires.as_secs();
         NAMES.insert(meta, [key], &NameRow { expires, ..row });
-        // The new version replaces a version that could not be fetched.
+
+        // Drop the previous version if it was never fully downloaded.
         match versions.first() {
             Some((file, pin)) if *file != found.key && !table::was_complete(meta, *file)? => {
                 additions::discard_pin(meta, *file, pin)
@@ -357,7 +385,7 @@ fn add_found(
     Ok(found)
 }
 
-/// The file of the newest version of a followed name, if it has never been complete.
+/// Returns the file of a followed name's newest version, if it has yet to be fully downloaded.
 fn fetched_version(meta: &Meta<'_>, name: &Name) -> Result<Option<Key>, StoreError> {
     match table::versions(meta, name, &|_| false)?.first() {
         Some((file, _)) if !table::was_complete(meta, *file)? => Ok(Some(*file)),

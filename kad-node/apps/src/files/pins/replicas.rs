@@ -1,7 +1,8 @@
 //! Counts and verifies the replicas of all chunks of pinned files.
 //!
-//! The leases list the chunks, so no index node is fetched, and a chunk that many files share is
-//! counted once.
+//! A *survey* reads the chunk keys from the files' leases in batches, asks the holders about each
+//! batch, and reports for each file the chunk with the fewest replicas. Because the leases list the
+//! chunks, no index node has to be fetched, and files that share a chunk share its count.
 
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
@@ -18,25 +19,25 @@ use crate::files::chunk_store::ChunkStore;
 use crate::files::tables::PAGE_SIZE;
 use crate::files::tables::leases::{BY_RECORD, LeaseId, RECORDS};
 
-/// The rows of a batch whose chunks are read: 64 MiB.
+/// The batch size when holders have to read their chunks, which amounts to 64 MiB of data.
 const READ_BATCH: usize = 256;
 
-/// Batches that are counted at a time.
+/// The number of batches that are counted concurrently.
 const PARALLEL_BATCHES: usize = 8;
 
-/// The replicas of a pinned file on the nodes that answer, with the replica on this node.
+/// The replicas of a pinned file on all reachable nodes, including this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FileReplicas {
     /// The key of the file.
     pub key: Key,
-    /// The replicas of the chunk with the fewest, up to `replication_factor`.
+    /// The lowest replica count of any chunk, capped at `replication_factor`.
     pub replicas: usize,
     /// The replicas that this chunk should have: the configured number, or the number of storing
     /// nodes if that is smaller. Full nodes count only up to two replicas.
     pub replication_factor: usize,
-    /// The chunks without a replica. With any, the file is unreadable until its holders return, or
-    /// its parity restores them.
+    /// The number of chunks without a replica. If it is not zero, the file is unreadable until the
+    /// holders return or the chunks are rebuilt from parity.
     pub missing_chunks: u64,
     /// Whether a chunk has fewer than two replicas, or fewer than it should. In an open network, a
     /// majority of the replica set suffices.
@@ -63,9 +64,9 @@ pub(super) enum Task {
     Count,
     /// Counts only the chunks that this node does not hold.
     CountElsewhere,
-    /// Lets the holders other than this node read their replicas.
+    /// Asks all holders except the given node to read their replicas.
     ReadWithout(NodeId),
-    /// Lets the holders read their replicas, and stores the missing replicas.
+    /// Asks the holders to read their replicas, and restores the missing replicas.
     Repair,
 }
 
@@ -92,8 +93,8 @@ impl Pins<'_> {
     /// Counts the replicas of all chunks of the selected files, in the order of the files' keys.
     /// Reads no chunk. A request of 32 KiB covers 4,096 chunks.
     ///
-    /// While the [state](super::Pin::state) of a file is not `Pinned`, only the chunks that this node has
-    /// listed so far count. A file without any is left out.
+    /// Until the [state](super::Pin::state) of a file is `Pinned`, only the chunks that this node
+    /// has discovered so far are counted. A file with no known chunks is omitted.
     ///
     /// # Errors
     /// [`NodeError::Store`], [`NodeError::Stopped`], or [`NodeError::Query`] if too many queries are
@@ -128,8 +129,12 @@ impl Pins<'_> {
         if files.is_empty() && !is_all {
             return Err(PinError::NotPinned);
         }
+
         self.list_chunks(&files).await?;
         let mut verified = self.survey(files, Task::Repair, &mut progress).await?;
+
+        // A chunk without a good replica cannot be copied, but completing its file may rebuild it
+        // from parity. If that works, count the file again.
         for file in &mut verified.files {
             if file.missing_chunks > 0 && self.complete(file.key, &mut |_| ()).await.is_ok() {
                 let restored = self.files(PinFilter::Key(file.key)).await?;
@@ -153,7 +158,8 @@ impl Pins<'_> {
         Ok(())
     }
 
-    /// The result has the files of which any chunk was counted.
+    /// Runs `task` on the chunks of `files`. The result omits a file if none of its chunks was
+    /// counted.
     pub(super) async fn survey(
         self,
         files: Vec<(Key, LeaseId)>,
@@ -163,6 +169,7 @@ impl Pins<'_> {
         if files.is_empty() {
             return Ok(Verified::default());
         }
+
         let survey = Survey::new(
             self.node,
             files,
@@ -171,6 +178,7 @@ impl Pins<'_> {
         );
         let batches = survey.rows().map_ok(|rows| Box::pin(survey.count(rows)));
         let mut batches = pin!(batches.try_buffer_unordered(PARALLEL_BATCHES));
+
         let mut files = BTreeMap::new();
         let mut verified = Verified::default();
         while let Some(Batch { counts, totals }) = batches.try_next().await? {
@@ -186,14 +194,16 @@ impl Pins<'_> {
             verified.restored += totals.restored;
             progress(&verified);
         }
+
         verified.files = files.into_values().collect();
         Ok(verified)
     }
 }
 
 impl FileReplicas {
-    /// Adds the replicas of a further chunk.
+    /// Merges the count of another chunk into the result for the file.
     fn add(&mut self, chunk: Self) {
+        // Keep the chunk with the fewest replicas and, on a tie, the higher replication factor.
         if (chunk.replicas, self.replication_factor) < (self.replicas, chunk.replication_factor) {
             self.replicas = chunk.replicas;
             self.replication_factor = chunk.replication_factor;
@@ -221,8 +231,8 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Batches of pairs of a chunk and a lease, in the order of the chunks. They may have other leases
-    /// than those of the files.
+    /// Streams batches of `[chunk, lease]` rows, sorted by chunk. A survey of several files scans
+    /// all leases, so the caller must filter the rows.
     fn rows(&self) -> impl Stream<Item = Result<Vec<[Key; 2]>, NodeError>> + Send {
         let only = self
             .files
@@ -234,6 +244,7 @@ impl<'a> Survey<'a> {
             Task::Count | Task::CountElsewhere => Check::Index.max_keys(),
             Task::ReadWithout(_) | Task::Repair => READ_BATCH,
         };
+
         let node = self.node;
         stream::try_unfold(None, move |after| async move {
             let rows = node
@@ -254,10 +265,13 @@ impl<'a> Survey<'a> {
                     .has_value(chunk.to_limbs()[0]);
             !is_skipped && self.files.contains_key(lease)
         });
+
+        // The rows are sorted by chunk. Group them, so that a shared chunk is queried only once.
         let by_chunk = Vec::from_iter(rows.chunk_by(|[one, _], [other, _]| one == other));
         let chunks = Vec::from_iter(by_chunk.iter().map(|rows| rows[0][0]));
         let mut batch = Batch::default();
         batch.totals.chunks = chunks.len() as u64;
+
         for (rows, mut count) in by_chunk.into_iter().zip(self.counter.count(&chunks).await?) {
             batch.totals.damaged += count.damaged as u64;
             if self.task == Task::Repair && self.needs_repair(count) {
@@ -277,8 +291,8 @@ impl<'a> Survey<'a> {
         count.holders > 0 && count.lacking > 0 && lacks_replicas
     }
 
-    /// Sends a good replica of a chunk to its holders, and counts them again. That count shows any
-    /// failure.
+    /// Sends a good replica of a chunk to its holders, and counts the replicas again. A failed get
+    /// or put is not an error, because it shows up in the new count.
     async fn store_again(&self, key: Key) -> Result<HolderCount, NodeError> {
         let node = self.node;
         if let Ok(Some(value)) = ChunkStore::get(node, key).await {
@@ -290,16 +304,19 @@ impl<'a> Survey<'a> {
                 tracing::debug!(%key, error = %ErrorChain(&error), "a chunk could not be stored again");
             }
         }
+
         Ok(self.counter.count(&[key]).await?[0])
     }
 
-    /// The replicas of a file that has only one chunk.
+    /// Converts the count of one chunk into a result for the file `key`, to be merged with
+    /// `FileReplicas::add`.
     fn replicas_of(&self, key: Key, count: HolderCount) -> FileReplicas {
         let configured = self.node.internals().config().chunk_replicas;
         let least = if count.full > 0 { 2 } else { 1 };
         let replication_factor = (count.possible() + self.unreachable)
             .max(least)
             .min(configured);
+
         let needed = match self.node.diagnostics().network_kind() {
             NetworkKind::Cluster | NetworkKind::Private => replication_factor,
             NetworkKind::Open => replication_factor / 2 + 1,
@@ -314,7 +331,8 @@ impl<'a> Survey<'a> {
     }
 }
 
-/// Up to `limit` pairs of a chunk and a lease after the pair `after`, of one lease or of all leases.
+/// Reads up to `limit` `[chunk, lease]` rows that follow `after`, from the lease `only` or from all
+/// leases.
 fn read_rows(
     meta: &Meta<'_>,
     only: Option<LeaseId>,
@@ -334,6 +352,7 @@ fn read_rows(
             let page = BY_RECORD.list(meta, &[], after, size)?;
             rows.extend(page.into_iter().map(|(row, ())| row));
         }
+
         if rows.len() < before + size {
             break;
         }

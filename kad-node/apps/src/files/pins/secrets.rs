@@ -1,4 +1,4 @@
-//! The rule that one secret reads all versions of an encrypted name.
+//! Ensures that all versions of an encrypted name can be read with the same secret.
 
 use kad_core::QueryError;
 use kad_dht::NodeError;
@@ -7,8 +7,9 @@ use super::PinError;
 use crate::AppNode;
 use crate::files::{GetFileError, Name, Reference, Secret};
 
-/// Refuses a new version without the secret of the current version. Otherwise a nightly backup
-/// could replace all versions that the saved secret reads, or publish their content.
+/// Refuses a new version unless it uses the secret of the current version. Otherwise a
+/// misconfigured nightly backup could replace every version that the saved secret can decrypt, or
+/// publish the content unencrypted.
 ///
 /// `name` includes its owner.
 pub(super) async fn check_secret(
@@ -29,6 +30,7 @@ pub(super) async fn check_secret(
         }
         Err(error) => return Err(error),
     };
+
     match node
         .files()
         .check_secret(&Reference {

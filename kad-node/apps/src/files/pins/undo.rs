@@ -1,4 +1,12 @@
-//! Undoes the removal of pins, recovers the pins of a stolen member, and ends the undo period early.
+//! Restores removed pins, recovers from a stolen member key, and collects garbage.
+//!
+//! When a pin is removed, the node remembers its *addition* (the operation that created the pin)
+//! and keeps the file's data for the undo period. Three operations build on that history:
+//!
+//! - `restore` adds removed pins again.
+//! - `recover` reconstructs a member's pins as of a given time, signs them again with a valid key,
+//!   and optionally removes what the thief has added since.
+//! - `collect_garbage` ends the undo period early to free the space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,12 +27,12 @@ use crate::members::shared_set::entry::Author;
 use crate::members::shared_set::purge;
 use crate::members::{MemberName, NameOrId};
 
-/// The longest wait for the holders of restored files to serve them again, and the pause between two
-/// checks. A holder needs a further round for each level of index nodes that it lacks.
+/// How long to wait for the holders to serve restored files again, and how often to check. A holder
+/// needs an extra round for each level of index nodes that it lacks.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTORE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Removed files whose holders are asked at a time.
+/// The number of removed files that are checked concurrently.
 const PARALLEL_CHECKS: usize = 16;
 
 /// Pins that are added in one commit.
@@ -36,7 +44,7 @@ const PINS_PER_COMMIT: usize = 256;
 pub struct Recovered {
     /// The number of pins that the member had at the given time. All of them exist now.
     pub pins: u64,
-    /// Of these, the pins that had been removed.
+    /// How many of those pins had been removed and were restored.
     pub restored: u64,
     /// The pins that a revoked key of the member has added since, as they were before this call.
     pub later: Vec<Pin>,
@@ -57,11 +65,13 @@ pub struct Collected {
 }
 
 impl Pins<'_> {
-    /// Undoes the removal of this node's selected pins, and returns them. That is possible for the
-    /// [undo period](crate::Apps::undo_period). A restored name is published or followed again.
+    /// Restores this node's removed pins that match `filter`, and returns them. Pins can be
+    /// restored during the [undo period](crate::Apps::undo_period). A restored name is published or
+    /// followed again.
     ///
-    /// What an earlier key of this member or the authority has removed may be a thief's version. It is
-    /// restored only by [`PinFilter::Key`], or with the [authority](Self::authority).
+    /// A pin that was removed by the authority, or by an earlier key of this member, may have been
+    /// added by a thief. It is therefore restored only if it is selected with [`PinFilter::Key`],
+    /// or if the handle has the [authority](Self::authority).
     ///
     /// # Errors
     /// [`PinError::NotPinned`] if there are no such pins, [`PinError::OtherOwner`], and otherwise as
@@ -78,20 +88,26 @@ impl Pins<'_> {
         for Addition { pin, .. } in &pins {
             names.extend(pin.name().map(|name| (pin.tag(), name)));
         }
+
         let mut added = pins.clone();
         for name in names.values() {
-            // An older version by a valid key would replace the current version by a revoked key.
+            // Versions signed by a valid key outrank versions signed by a revoked key. If a revoked
+            // key signed the current version, sign it again, or a restored older version would
+            // displace it.
             let current = self.current_addition(name).await?;
             added.extend(current.filter(|current| self.is_by_revoked_key(&current.pin)));
         }
         self.add_again(added).await?;
 
+        // The pins are back even if a file is incomplete, so resume the names before returning an
+        // error.
         let pins = Vec::from_iter(pins.into_iter().map(|added| (added.file, added.pin)));
         let verified = self.wait_for_restored(&pins, &mut |_| ()).await;
         for name in names.values() {
             Box::pin(self.names().resume(name)).await?;
         }
         verified?;
+
         let mut restored = Vec::new();
         for (file, pin) in pins {
             restored.push(self.get(file, &pin).await?);
@@ -99,14 +115,15 @@ impl Pins<'_> {
         Ok(restored)
     }
 
-    /// Leaves out the removals of files that cannot be restored. The members may have collected their
-    /// garbage or left, and repair does not spread a removed file.
+    /// Filters out the removals whose files no longer exist. That happens when members collect
+    /// garbage or leave, because repair does not replicate a removed file.
     pub(super) async fn without_deleted(
         self,
         mut removals: Vec<Removal>,
     ) -> Result<Vec<Removal>, NodeError> {
         let node = self.node;
-        // A member that does not answer may have any chunk.
+        // A file is known to be gone only if every member answers, since an unreachable member
+        // could hold any chunk.
         if !node.is_member()
             || removals.is_empty()
             || node.members().is_isolated()
@@ -127,7 +144,7 @@ impl Pins<'_> {
         Ok(removals)
     }
 
-    /// Whether no member has the root of a file, or one of a sample of its chunks. The keys are
+    /// Whether the root of a file, or any chunk in a sample, is missing from all members. Keys are
     /// hashes, so the first keys of the lease are a random sample.
     async fn is_deleted(self, file: Key, counter: &HolderCounter<'_>) -> Result<bool, NodeError> {
         let rows = self
@@ -147,10 +164,12 @@ impl Pins<'_> {
         Ok(counts.iter().any(|count| count.holders + count.failed == 0))
     }
 
-    /// The removed additions that [`restore`](Self::restore) adds again; at least one.
+    /// Returns the removed additions that [`restore`](Self::restore) should add again. Fails if
+    /// there are none.
     async fn restorable(self, filter: PinFilter) -> Result<Vec<Addition>, PinError> {
         let is_explicit = matches!(filter, PinFilter::Key(_)) || self.authority.is_some();
         let (removed, _) = self.removals(filter, None, usize::MAX).await?;
+
         let mut pins = Vec::new();
         let mut refusal = PinError::NotPinned;
         for Removal {
@@ -163,18 +182,21 @@ impl Pins<'_> {
                 Err(error) => refusal = error,
             }
         }
+
         if pins.is_empty() {
             return Err(refusal);
         }
         Ok(pins)
     }
 
-    /// After the theft and the revocation of a member, pins again all that the member had at `time`.
-    /// Additions and removals count from their arrival at this node, so the thief's clock has no
-    /// effect. The versions of that time become newer than any version of the thief. With
-    /// `removes_later`, the pins that the revoked key has added since are removed, and can be restored.
-    /// All members then delete the entries of that key, which frees their space.
-    /// A further call corrects a time that was too early or too late.
+    /// Restores the pins that a member had at `time`, after its key was stolen and revoked.
+    ///
+    /// Additions and removals are dated by their arrival at this node, so the thief cannot backdate
+    /// them. The restored versions of a name become newer than any version that the thief has
+    /// published. If `time` turns out to be too early or too late, call this method again.
+    ///
+    /// With `removes_later`, the pins that the revoked key added after `time` are removed, but
+    /// remain restorable. All members then delete that key's entries, which frees their space.
     ///
     /// The handle needs the [authority](Self::authority). Only removals within the
     /// [undo period](crate::Apps::undo_period) are undone. The call does not wait for the files:
@@ -195,6 +217,7 @@ impl Pins<'_> {
     ) -> Result<Recovered, PinError> {
         let node = self.node;
         self.refresh().await?;
+
         if node.members().revoked_keys(member).is_empty() {
             return Err(PinError::NotRevoked(member.clone()));
         }
@@ -206,44 +229,57 @@ impl Pins<'_> {
         if !is_known || time.as_secs() > node.now().as_secs() {
             return Err(PinError::UnknownTime);
         }
+
         let owner = NameOrId::from(member.clone());
         let history = move |meta: &Meta<'_>| History::read(meta, &owner, time.as_secs());
         let History {
-            mut then,
-            mut now,
+            then: mut past_pins,
+            now: mut current_pins,
             later_removed,
         } = node.internals().read_meta(history).await?;
 
-        let pins = then.len() as u64;
+        // Choose which of the past pins to sign again. Each past pin is also taken out of
+        // `current_pins`, which leaves only the pins that were added after `time`.
+        let pins = past_pins.len() as u64;
         let mut restored = 0;
-        let mut added = BTreeSet::new();
-        for row in then.keys() {
-            let present = now.remove(row).unwrap_or_default();
+        let mut to_sign = BTreeSet::new();
+        for row in past_pins.keys() {
+            let present = current_pins.remove(row).unwrap_or_default();
             restored += u64::from(present.is_empty());
-            // A pin is signed again, so that its version counts as that of a valid key.
+
+            // Sign the pin again if it was removed, or if only revoked keys have signed it. A
+            // version signed by a valid key outranks all of the thief's versions.
             if present.iter().all(|pin| self.is_by_revoked_key(pin)) {
-                added.insert(*row);
+                to_sign.insert(*row);
             }
         }
-        // The authority has signed the pins that an earlier call with a later time has restored.
+
+        // Collect the later pins that may be the thief's. They include pins signed by the
+        // authority, which a previous call restored if its `time` was too late. A pin that the
+        // member's new key has signed is left alone.
         let is_by_authority = |pin: &PinRow| pin.author == Some(authority);
-        let mut later = Vec::new();
-        for ([_, file], mut pins) in now {
+        let mut later_pins = Vec::new();
+        for ([_, file], mut pins) in current_pins {
             if pins
                 .iter()
                 .all(|pin| self.is_by_revoked_key(pin) || is_by_authority(pin))
             {
+                // Prefer the authority's addition, which needs special handling below.
                 pins.sort_by_key(is_by_authority);
-                later.extend(pins.pop().map(|pin| (file, pin)));
+                later_pins.extend(pins.pop().map(|pin| (file, pin)));
             }
         }
-        for (file, pin) in later.iter().filter(|(_, pin)| is_by_authority(pin)) {
-            added.extend(self.supersede(*file, pin, &mut then).await?);
-        }
-        then.retain(|row, _| added.contains(row));
-        self.add_again(then.into_values().collect()).await?;
 
-        let (reader, rows) = (node.clone(), later.clone());
+        // The authority's key is valid, so a new signature is not enough to outrank a version that
+        // the authority restored by mistake. The past version needs a higher number too.
+        for (file, pin) in later_pins.iter().filter(|(_, pin)| is_by_authority(pin)) {
+            to_sign.extend(self.supersede(*file, pin, &mut past_pins).await?);
+        }
+        past_pins.retain(|row, _| to_sign.contains(row));
+        self.add_again(past_pins.into_values().collect()).await?;
+
+        // Describe the later pins now, before they are removed.
+        let (reader, rows) = (node.clone(), later_pins.clone());
         let described = node.internals().read_meta(move |meta| {
             let describe = |(file, pin)| list::describe(meta, &reader, file, pin);
             rows.into_iter().map(describe).collect()
@@ -256,14 +292,18 @@ impl Pins<'_> {
             later_removed: later_removed.into_values().map(describe_removal).collect(),
             is_beyond_undo_period: time + node.files_state().undo_period < node.now(),
         };
+
         if removes_later {
-            // A member that is cut off would purge the pins that only the other members know.
+            // Purging deletes everything that the revoked keys have signed, so only the authority's
+            // pins are left to remove. An isolated member must not purge, because that would also
+            // delete pins that it has not seen and so has not signed again.
             if node.shared().is_current() {
-                later.retain(|(_, pin)| is_by_authority(pin));
+                later_pins.retain(|(_, pin)| is_by_authority(pin));
                 Box::pin(self.purge_revoked_keys(member)).await?;
             }
-            self.remove_all(later).await?;
+            self.remove_all(later_pins).await?;
         }
+
         Ok(recovered)
     }
 
@@ -276,7 +316,8 @@ impl Pins<'_> {
         let node = self.node;
         let keys = node.members().revoked_keys(member);
 
-        // The additions of other keys that these keys have removed must stay removed.
+        // The purge also deletes the removals that the revoked keys have signed. Where they removed
+        // another key's addition, repeat the removal as the authority so that it stays in effect.
         let reader = node.internals().reader().clone();
         let removers = keys.clone();
         let find = move || additions::of_others_removed_by(&reader, &removers);
@@ -286,6 +327,7 @@ impl Pins<'_> {
             .blocking(find)
             .await?
             .map_err(NodeError::from)?;
+
         let author = Author::of_authority(authority, member.clone(), node.rules());
         for page in ids.chunks(PINS_PER_COMMIT) {
             let page = page.to_vec();
@@ -299,8 +341,10 @@ impl Pins<'_> {
         Ok(purge::announce(node, &author, &keys).await?)
     }
 
-    /// If a pin is the current version of its name, gives the newest version of that name in `pins` a
-    /// higher number, and returns the key of its row.
+    /// Makes a version in `pins` outrank `pin`, if `pin` is the current version of its name.
+    ///
+    /// Renumbers the newest version of that name in `pins` to follow `pin`, and returns its
+    /// `[tag, file]` key.
     async fn supersede(
         self,
         file: Key,
@@ -314,6 +358,7 @@ impl Pins<'_> {
         if current.is_none_or(|current| current.file != file) {
             return Ok(None);
         }
+
         let tag = pin.tag();
         let versions = pins.iter_mut().filter(|([other, _], _)| *other == tag);
         let newest = versions.max_by_key(|(_, addition)| addition.pin.version);
@@ -323,7 +368,7 @@ impl Pins<'_> {
         }))
     }
 
-    /// The addition of the current version of a name with its owner.
+    /// Returns the addition that created the current version of a qualified name.
     async fn current_addition(self, name: &Name) -> Result<Option<Addition>, NodeError> {
         let Some((file, pin)) = self.names().versions(name).await?.into_iter().next() else {
             return Ok(None);
@@ -335,13 +380,13 @@ impl Pins<'_> {
         Ok(all.await?.pop().map(|(_, addition)| addition))
     }
 
-    /// Deletes all that waits for deletion on this node: expired records, and the chunks of removed
-    /// pins, whose undo period ends. Other nodes keep their replicas.
+    /// Deletes this node's expired records and the chunks of removed pins, which ends their undo
+    /// period. Other nodes keep their replicas.
     ///
-    /// Among members, that includes the chunks of a file that was stored less than 24 hours ago,
-    /// although their TTL has not ended. These chunks stay until then while any member's put with a TTL
-    /// may have the same chunks, and if no quorum rules that out. In other networks, a chunk that was
-    /// stored with peers always stays until its TTL ends.
+    /// A member also deletes the chunks of a removed file that was stored less than 24 hours ago,
+    /// although their TTL has not ended. It does so only if a quorum confirms that no file stored
+    /// with a TTL is still live, because that file could share the chunks. In other networks, a
+    /// chunk that was stored with peers is always kept until its TTL ends.
     ///
     /// # Errors
     /// [`PinError::MayLackPins`] unless `is_forced`; nothing was deleted. [`PinError::Node`] if the
@@ -359,6 +404,7 @@ impl Pins<'_> {
                 return Err(PinError::MayLackPins);
             }
         }
+
         let before = storage.stats().counted_bytes;
         let (removed, _) = self.removals(PinFilter::All, None, usize::MAX).await?;
         let mut pins = Vec::new();
@@ -370,12 +416,16 @@ impl Pins<'_> {
             pins.push(pin);
         }
 
-        // Outside a network of members, a TTL is a promise to the peer that has sent the record.
+        // Only a member may delete chunks before their TTL ends. In other networks, the peer that
+        // sent a record relies on its TTL.
         let ending = if node.is_member() && !Box::pin(node.files().may_have_running_ttl()).await {
             Ending::Early
         } else {
             Ending::Removed
         };
+
+        // Forget the removals, release the leases that were kept for them, and then delete the
+        // expired records.
         let forget = move |store: &mut Store| {
             store.update_meta(|meta| removals::forget_page(meta, u64::MAX, ending))
         };
@@ -391,13 +441,16 @@ impl Pins<'_> {
                 .shrink(move |store| store.expire(now, PAGE_SIZE))
                 .await?;
         }
+
         let freed_bytes = before.saturating_sub(storage.stats().counted_bytes);
         Ok(Collected { freed_bytes, pins })
     }
 
-    /// Like [`wait_for_file`](Self::wait_for_file), and gives the other members time to serve the files
-    /// again. Removes the pins of the files that no member has, as they would keep all members from
-    /// deleting anything.
+    /// Like [`wait_for_file`](Self::wait_for_file), but retries to give the other members time to
+    /// serve the restored files again.
+    ///
+    /// If no member has a file, its pins are removed again. A pinned file whose chunks cannot be
+    /// listed would keep every member from deleting expired records.
     pub(super) async fn wait_for_restored(
         self,
         pins: &[(Key, PinRow)],
@@ -406,12 +459,14 @@ impl Pins<'_> {
         let is_member = self.node.is_member();
         let deadline = Instant::now() + RESTORE_TIMEOUT;
         let mut result = Ok(());
+
         for file in BTreeSet::from_iter(pins.iter().map(|(file, _)| *file)) {
             let mut verified = self.wait_for_file(file, progress).await;
             while is_member && is_unavailable(&verified) && Instant::now() < deadline {
                 sleep(RESTORE_INTERVAL).await;
                 verified = self.wait_for_file(file, progress).await;
             }
+
             let is_gone = is_member && is_unavailable(&verified);
             result = result.and(match verified {
                 Err(PinError::Get(error)) if is_gone => {
@@ -419,7 +474,7 @@ impl Pins<'_> {
                     self.remove_all(of_file.cloned().collect()).await?;
                     Err(PinError::Get(error))
                 }
-                // The pin stays.
+                // Report `Incomplete`, because the pin is kept and the node keeps trying.
                 Err(PinError::Get(error)) => Err(PinError::Incomplete(error)),
                 verified => verified,
             });
@@ -450,18 +505,19 @@ fn is_unavailable(verified: &Result<(), PinError>) -> bool {
     is_missing && !super::is_too_large(verified)
 }
 
-/// The pins of one owner, by their tags and files.
+/// One owner's pins at a past time and now, keyed by `[tag, file]`.
 struct History {
     /// The latest addition of each pin that existed at the given time.
     then: BTreeMap<[Key; 2], Addition>,
     /// The additions of each present pin.
     now: BTreeMap<[Key; 2], Vec<PinRow>>,
-    /// The latest removal of each pin that was added since, and is not present.
+    /// The latest removal of each pin that was both added and removed after the given time.
     later_removed: BTreeMap<[Key; 2], Removal>,
 }
 
 impl History {
-    /// `time` is a Unix time in seconds. The changes within that second count as earlier.
+    /// Reconstructs the pins of `owner` at `time`, a Unix time in seconds. Changes made during that
+    /// second count as already applied.
     fn read(meta: &Meta<'_>, owner: &NameOrId, time: u64) -> Result<Self, StoreError> {
         let row = |addition: &Addition| [addition.pin.tag(), addition.file];
         let mut all = additions::of_owner(meta, owner, usize::MAX)?;
@@ -471,6 +527,9 @@ impl History {
                 .or_default()
                 .push(addition.pin.clone());
         }
+
+        // An addition existed at `time` if it had arrived by then, and either still exists or was
+        // removed later. Sorting makes the latest addition of each pin win in the map.
         let mut removed = removals::find(meta, |removal| {
             removal.removed > time && removal.addition.pin.owner.as_ref() == Some(owner)
         })?;

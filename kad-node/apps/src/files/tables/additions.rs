@@ -29,7 +29,7 @@ pub(crate) const ADDITIONS: Table<1, Addition> = Table::new("addition/");
 /// An index of [`ADDITIONS`] by [`pin_id`].
 const BY_PIN: Table<2> = Table::new("added/");
 
-/// The ids that the entries of a member have removed, each with that member. It also has additions
+/// The ids of removed additions, each paired with the member that removed it. Includes additions
 /// that have not arrived yet.
 const REMOVED: Table<2, Remover> = Table::new("removed/");
 
@@ -52,7 +52,8 @@ pub(crate) struct AdditionPayload {
     pub(crate) bytes: Option<u64>,
     /// Earlier additions of the same pin, which this entry removes.
     pub(crate) replaces: Vec<AdditionId>,
-    /// When the original of a restored addition had arrived. Only the authority is believed.
+    /// For a restored addition, the arrival time of the original. Trusted only if it comes from the
+    /// authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) arrived: Option<u64>,
 }
@@ -166,7 +167,8 @@ pub(crate) fn of_others_removed_by(
     }
 }
 
-/// The owner of a name is that of its entry, and only a version has a number.
+/// Checks that names have a version number and labels do not. A name must not include an owner,
+/// because the owner is taken from the entry.
 fn is_well_formed(payload: &AdditionPayload) -> bool {
     match &payload.reason {
         Reason::Label(_) => payload.version.is_none(),
@@ -193,7 +195,8 @@ fn is_of(meta: &Meta<'_>, id: AdditionId, owner: &NameOrId) -> Result<bool, Stor
     Ok(addition.is_some_and(|addition| addition.pin.owner.as_ref() == Some(owner)))
 }
 
-/// Removes additions of the owner of an entry, also those that arrive later. Returns their files.
+/// Removes the given additions if they belong to the entry's owner, even if they arrive later.
+/// Returns the affected files.
 fn remove_of(
     meta: &mut Meta<'_>,
     entry: &SignedEntry<'_>,
@@ -211,7 +214,7 @@ fn remove_of(
     Ok(files)
 }
 
-/// Adds a pin, or a further addition of a pin.
+/// Records an addition, and creates its pin if necessary.
 pub(crate) fn insert(meta: &mut Meta<'_>, id: Key, addition: &Addition) -> Result<(), StoreError> {
     ADDITIONS.insert(meta, [id], addition);
     BY_PIN.insert(meta, [pin_id(addition.file, &addition.pin), id], &());
@@ -231,7 +234,7 @@ pub(crate) fn remove(
     discard(meta, id)
 }
 
-/// Removes an addition, and keeps no record of that. Returns its file.
+/// Removes an addition without making it restorable. Returns its file.
 pub(crate) fn discard(meta: &mut Meta<'_>, id: AdditionId) -> Result<Option<Key>, StoreError> {
     let Some(Addition { file, pin, .. }) = ADDITIONS.get(meta, [id.0])? else {
         return Ok(None);
@@ -276,7 +279,7 @@ pub(crate) fn of_pin(
     Ok(additions)
 }
 
-/// Up to `limit` additions of an owner. Reads all additions if it has fewer.
+/// Returns up to `limit` of an owner's additions. May scan the whole table.
 pub(crate) fn of_owner(
     meta: &Meta<'_>,
     owner: &NameOrId,

@@ -27,7 +27,7 @@ pub(crate) const UNOWNED: Table<1, Ending> = Table::new("unowned/");
 /// The leases that are set aside.
 const SET_ASIDE: Table<1> = Table::new("set-aside/");
 
-/// The leases of a record that one read returns. The first other lease usually decides.
+/// How many of a record's leases to read at a time. Finding one other lease is usually enough.
 const LEASES_PER_READ: usize = 8;
 
 /// The number of ids that [`new_id`] has returned, in its only row.
@@ -53,7 +53,7 @@ pub(crate) fn new_id(meta: &mut Meta<'_>, file: Key) -> Result<LeaseId, StoreErr
     Ok(Key::from_bytes(id.into()))
 }
 
-/// Adds a record to a lease, which begins to exist with its first record.
+/// Adds a record to a lease, creating the lease if necessary.
 pub(crate) fn add(meta: &mut Meta<'_>, lease: LeaseId, record: Key) -> Result<(), StoreError> {
     if UNOWNED.get(meta, [lease])?.is_none() && !OWNERS.has_any(meta, lease)? {
         UNOWNED.insert(meta, [lease], &Ending::Upload);
@@ -70,13 +70,13 @@ pub(super) fn assign(meta: &mut Meta<'_>, lease: LeaseId, file: Key) {
     SET_ASIDE.remove(meta, [lease]);
 }
 
-/// Lets the node end the records of a lease without a file, and protect their bytes.
+/// Sets a lease aside, so that its records can expire but their data is not deleted.
 pub(super) fn set_aside(meta: &mut Meta<'_>, lease: LeaseId) {
     SET_ASIDE.insert(meta, [lease], &());
     UNOWNED.insert(meta, [lease], &Ending::Removed);
 }
 
-/// Lets the node release a lease without a file.
+/// Queues a lease that has no file for release.
 pub(super) fn abandon(meta: &mut Meta<'_>, lease: LeaseId, ending: Ending) {
     SET_ASIDE.remove(meta, [lease]);
     UNOWNED.insert(meta, [lease], &ending);
@@ -105,8 +105,8 @@ pub(crate) fn has_file(meta: &Meta<'_>, record: Key) -> Result<bool, StoreError>
     Ok(false)
 }
 
-/// Lets a page of the stored records of a lease last until `expiry`, also if they have expired.
-/// Returns the last record of the page.
+/// Extends one page of a lease's stored records until `expiry`, even if they have expired. Returns
+/// the last record of the page.
 pub(crate) fn extend_page(
     store: &mut Store,
     lease: LeaseId,
@@ -135,7 +135,7 @@ pub(crate) fn release_page(
     };
     let is_aside = store.update_meta(|meta| is_set_aside(meta, lease))?;
     let latest = store.update_meta(|meta| Ok(meta.now() + RETAINED_TTL))?;
-    // A lease that is released loses its rows, so its next page is its first.
+    // Releasing deletes the rows, so read from the start unless the lease is only set aside.
     let page = read_page(store, lease, after.filter(|_| is_aside))?;
     for &record in &page {
         // Each record takes a round trip to the database.
@@ -168,7 +168,7 @@ pub(crate) fn release_page(
     })
 }
 
-/// What the other leases of a record do with it.
+/// Whether other leases still need a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OtherLeases {
     None,
@@ -200,7 +200,7 @@ fn is_set_aside(meta: &Meta<'_>, lease: LeaseId) -> Result<bool, StoreError> {
     Ok(SET_ASIDE.get(meta, [lease])?.is_some())
 }
 
-/// A page of the records of a lease, whose entries the store then has in memory.
+/// Reads one page of a lease's record keys, and prefetches their entries.
 fn read_page(
     store: &mut Store,
     lease: LeaseId,

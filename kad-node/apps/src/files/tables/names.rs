@@ -8,8 +8,8 @@ use kad_store::{Meta, StoreError};
 use super::{FILES, PINS, PinRow, Reason, additions, removals};
 use crate::files::name::Name;
 
-/// The greatest number of a revoked key after which a name continues. A thief could otherwise leave
-/// no numbers for the next versions.
+/// Higher version numbers signed by a revoked key are ignored when choosing the next number.
+/// Otherwise, someone with a stolen key could use up all version numbers.
 const MAX_REVOKED_VERSION: u64 = u32::MAX as u64;
 
 /// Says whether the key with an id is revoked.
@@ -62,9 +62,9 @@ pub(crate) fn with_spelling(meta: &Meta<'_>, name: &Name) -> Result<Vec<Name>, S
     Ok(names)
 }
 
-/// The number with which a file becomes the current version of a name. The file of the current
-/// version keeps its number. `published` has the number of the name's record, and its file unless the
-/// record is a deletion.
+/// Returns the version number that makes `file` the current version of a name. A file that is
+/// already current keeps its number. `published` holds the version number and file of the name's
+/// record, with no file if the record is a deletion.
 pub(crate) fn next_version_number(
     meta: &Meta<'_>,
     name: &Name,

@@ -86,7 +86,7 @@ pub(crate) fn next_file(meta: &Meta<'_>, after: Option<Key>) -> Result<Option<Ke
     Ok(first.pop().map(|([file, _], _)| file))
 }
 
-/// The latest removal of each pin of a file that does not exist now.
+/// Returns the latest removal of each of a file's pins, skipping pins that currently exist.
 pub(crate) fn of_file(meta: &Meta<'_>, file: Key) -> Result<Vec<Removal>, StoreError> {
     let rows = REMOVALS.list_all(meta, &[file])?;
     let mut all = Vec::from_iter(rows.into_iter().map(|(_, removal)| removal));
@@ -137,8 +137,8 @@ pub(crate) fn expire(
     forget_page(meta, (now - undo_period).as_secs(), Ending::Removed).map(drop)
 }
 
-/// Forgets a page of the removals until the Unix time `latest`, and lets the node release the leases
-/// that only they have kept. Returns whether none are left.
+/// Forgets one page of the removals made up to the Unix time `latest`, and queues the leases that
+/// are no longer needed for release. Returns `true` if no such removals remain.
 pub(crate) fn forget_page(
     meta: &mut Meta<'_>,
     latest: u64,

@@ -35,6 +35,7 @@ impl Index {
         if version != VERSION {
             return Err(IndexError::Version(version));
         }
+
         let code = match (data, parity) {
             (0, 0) => None,
             _ => Some(
@@ -54,10 +55,14 @@ impl Index {
             commitment,
             replicas: replicas.ok_or(IndexError::Replicas(header[HEADER_BYTES - 1]))?,
         };
+
         if level == 0 || level > MAX_LEVEL {
             return Err(IndexError::Level(level));
         }
         let shape = limits.shape(format).ok_or(IndexError::MaxValueTooSmall)?;
+
+        // The total size must fit into a subtree of this level. In an encrypted file, the last
+        // chunk must also have a padded length.
         if total == 0
             || total > shape.capacity(level)
             || (format.commitment.is_some()
@@ -65,6 +70,9 @@ impl Index {
         {
             return Err(IndexError::Total { total, level });
         }
+
+        // The rest of the node lists its children, whose number follows from the level and the
+        // size.
         let keys = bytes.slice(format.header()..);
         if !keys.len().is_multiple_of(ID_BYTES) {
             return Err(short());
@@ -74,6 +82,7 @@ impl Index {
         if found != expected {
             return Err(IndexError::Children { found, expected });
         }
+
         Ok(Self {
             level,
             total,

@@ -186,6 +186,7 @@ pub(crate) mod tests {
     fn codes_and_encryption_reduce_the_keys_that_fit_into_an_index_node() {
         let commitment = Some(Commitment([7; encryption::COMMITMENT_BYTES]));
         let code = Some(ErasureCode::new(10, 6).unwrap());
+
         let erasure_coded = SizeLimits::of_network(256 * 1024)
             .shape(Format {
                 code,
@@ -205,6 +206,7 @@ pub(crate) mod tests {
             (262_144, 262_144)
         );
         assert_eq!(erasure_coded.capacity(1), 5110 * 262_144);
+
         let both = SizeLimits::of_network(256 * 1024)
             .shape(Format {
                 code,
@@ -213,6 +215,7 @@ pub(crate) mod tests {
             })
             .unwrap();
         assert_eq!((both.payload(), both.max_children(2)), (262_128, 8189));
+
         let widest = Some(ErasureCode::new(128, 128).unwrap());
         let widest = SizeLimits::of_network(256 * 1024)
             .shape(Format {
@@ -223,6 +226,7 @@ pub(crate) mod tests {
             .unwrap();
         assert_eq!(widest.stripes, 31);
         assert!(widest.capacity(MAX_LEVEL) > 1 << 57);
+
         // Chunk lengths are even, and an index node must hold a whole stripe.
         let odd = SizeLimits::of_network(1023)
             .shape(Format {

@@ -62,18 +62,21 @@ pub(in crate::members) async fn run(node: &AppNode) {
     let Err(_stopped) = exchange(node).await;
 }
 
+/// Runs anti-entropy for the shared set, by comparing it with each responsive peer that is due.
 async fn exchange(node: &AppNode) -> Result<Infallible, NodeError> {
     let shared = node.shared();
     let mut events = node.events();
     let mut changes = Collection::EACH.map(|collection| shared.changes(collection));
     let mut partners = BTreeMap::<NodeId, Partner>::new();
     let mut comparisons = FuturesUnordered::new();
+
     loop {
         let own = node
             .internals()
             .reader()
             .fingerprint(Segment::SHARED)
             .map_err(|_| NodeError::Stopped)?;
+
         let mut peers = node.peers().list().await?;
         peers.retain(|peer| peer.failures == 0);
         partners.retain(|id, partner| {
@@ -82,6 +85,7 @@ async fn exchange(node: &AppNode) -> Result<Infallible, NodeError> {
         if peers.is_empty() {
             shared.set_current(shared.is_only_member());
         }
+
         let interval = node
             .local_store()
             .error()
@@ -94,6 +98,8 @@ async fn exchange(node: &AppNode) -> Result<Infallible, NodeError> {
                 partner.is_comparing = true;
                 comparisons.push(async move {
                     let is_complete = shared.compare(peer.contact).await.is_ok();
+                    // The peer stays marked as `is_comparing` during this pause, which limits how
+                    // often it is compared.
                     sleep(if is_complete {
                         BATCH_DELAY
                     } else {
@@ -104,15 +110,17 @@ async fn exchange(node: &AppNode) -> Result<Infallible, NodeError> {
                 });
             }
         }
+
         tokio::select! {
             Some((id, is_complete)) = comparisons.next() => {
                 let partner = partners.entry(id).or_default();
+                // Forget a failed comparison, so that it is retried.
                 partner.compared = partner.compared.filter(|_| is_complete);
                 partner.is_comparing = false;
             }
             result = next_news(&mut events, &mut partners, own) => result?,
             _ = select_all(changes.iter_mut().map(|changes| Box::pin(changes.changed()))) => {}
-            // No event reports that a failed contact answers again.
+            // Poll as well, because no event is emitted when a failed contact answers again.
             () = sleep(RETRY_DELAY) => {}
         }
     }

@@ -162,14 +162,17 @@ pub(super) struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Dials `allowed` untried nodes concurrently, and another node after each failure and each
-    /// [`MAX_GRACE_PERIOD`] without an answer. After the first answer, or with `has_contacts`, the
-    /// other nodes have a grace period.
+    /// Dials up to `allowed` untried bootstrap nodes concurrently.
+    ///
+    /// Each failure allows one more dial, as does each [`MAX_GRACE_PERIOD`] without an answer. Once
+    /// a node has answered, or if `has_contacts` is set, the remaining dials get only a grace
+    /// period to finish.
     pub(super) async fn dial(&mut self, mut allowed: usize, has_contacts: bool) {
         let nodes = self.nodes;
         let mut dials = FuturesUnordered::new();
         let started = Instant::now();
         let mut deadline = started + MAX_GRACE_PERIOD;
+
         loop {
             let next = allowed.min(self.untried.len());
             dials.extend(
@@ -210,6 +213,7 @@ impl Round<'_> {
                 }
             }
         }
+
         nodes.report().await;
     }
 }

@@ -123,8 +123,10 @@ impl ReachabilityCheck {
         (contacted, others)
     }
 
-    /// Dials `more` candidates, and others instead of those that do not answer or cannot help.
-    /// Returns whether this node was reached before the timeout.
+    /// Waits for proof that this node is reachable, and returns whether it arrived in time.
+    ///
+    /// Dials `more` candidates to help with the probes, and replaces any candidate that does not
+    /// answer or cannot help.
     async fn wait(
         mut self,
         transport: &NodeTransport,
@@ -136,6 +138,7 @@ impl ReachabilityCheck {
         let mut dials: FuturesUnordered<_> =
             first.map(|contact| dial(transport, contact)).collect();
         dialled += dials.len();
+
         let mut started = Instant::now();
         let mut last_activity = started;
         let mut last_progress = ProbeProgress::NoHelpers;
@@ -145,6 +148,8 @@ impl ReachabilityCheck {
                 reachability if is_proven(reachability) => return true,
                 reachability => reachability.probe_progress,
             };
+
+            // The timeout is suspended while probing is under way.
             let now = Instant::now();
             let is_extended = matches!(
                 progress,
@@ -153,6 +158,7 @@ impl ReachabilityCheck {
             if !is_extended && now >= started + self.timeout {
                 return false;
             }
+
             if progress != last_progress {
                 last_progress = progress;
                 last_activity = now;
@@ -162,6 +168,7 @@ impl ReachabilityCheck {
                 ProbeProgress::NoHelpers | ProbeProgress::TooFewProbes
             );
             let may_dial = needs_helpers && dials.is_empty() && dialled < MAX_DIALS;
+
             tokio::select! {
                 changed = self.reachability.changed() => {
                     // The transport was closed.

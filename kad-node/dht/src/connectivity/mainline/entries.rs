@@ -82,19 +82,23 @@ impl Entries {
         }
     }
 
-    /// Chooses the next addresses to dial, other than the `known` ones, and charges them.
+    /// Chooses the next addresses to dial, excluding the `known` addresses. Each dial is recorded,
+    /// and counts as failed until a peer answers.
     pub(super) fn next_batch(&mut self, now: Instant, known: &[SocketAddr]) -> Vec<SocketAddr> {
         self.dials.retain(|dial| now.since(dial.at) < WINDOW);
+        // Count how many holders list each address.
         let mut votes = BTreeMap::new();
         for entry in self.holders.iter().flat_map(|(_, entries)| entries) {
             *votes.entry(*entry).or_insert(0) += 1;
         }
         votes.retain(|entry, _| !known.contains(entry));
+
+        // Pick one address at a time, because each recorded dial changes the ranking.
         let mut batch = Vec::new();
         while batch.len() < MAX_BATCH {
             let counts = DialCounts::of(&self.dials, self.lookup);
-            // New addresses first, then hosts and holders with few failures, near holders, and
-            // addresses that many name.
+            // The lowest rank wins. Prefer new addresses, then hosts and holders with few failures,
+            // then closer holders, and finally addresses that many holders list.
             let rank = |position: usize, holder: SocketAddr, to: SocketAddr| {
                 let history = counts.rank(now, holder, to)?;
                 let votes = Reverse(*votes.get(&to)?);
@@ -113,6 +117,7 @@ impl Entries {
             let Some((_, holder, to)) = proposals.min() else {
                 break;
             };
+
             if self.dials.len() >= MAX_HISTORY
                 && let Some(oldest) = self.dials.iter().position(|dial| !dial.is_charged)
             {
@@ -127,6 +132,7 @@ impl Entries {
             });
             batch.push(to);
         }
+
         batch
     }
 }

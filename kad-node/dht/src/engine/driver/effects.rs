@@ -98,7 +98,9 @@ impl Driver {
     fn store(&mut self, now: Now, id: StoreId, op: StoreOp) {
         let reader = &self.parts.reader;
         let storage = &self.parts.storage;
-        // Set if the answer is known without the store, and if the store's queue is full.
+
+        // Reply immediately if the answer is known without the store, or if the store's queue is
+        // full. Otherwise the reply arrives later, when the operation completes.
         let immediate_reply = match op {
             StoreOp::Get { query, .. } if self.parts.rpc.policy.denies_key(query.key) => {
                 Some(StoreReply::NOT_FOUND)
@@ -108,7 +110,8 @@ impl Driver {
                 next: None,
                 coverage: reader.coverage(query.key, query.kind, now.unix),
             }),
-            // The state machine asks for these two each minute, which must not wake the store.
+            // The state machine sends `Due` and `Expire` every minute. Avoid waking an idle store
+            // when there is nothing to do.
             StoreOp::Due(_) if storage.stats().leased_bytes == 0 => {
                 Some(StoreReply::Due(Vec::new()))
             }
@@ -146,6 +149,7 @@ impl Driver {
                 None
             }
         };
+
         if let Some(reply) = immediate_reply {
             let input = Input::Store { id, reply };
             self.parts.machine.handle(now, input, &mut self.outbox);
@@ -193,6 +197,7 @@ impl Driver {
         if let Some(ended) = event.ended() {
             return self.end_query(ended.query, event);
         }
+
         match event {
             Event::Answered {
                 query,
@@ -250,7 +255,8 @@ impl Driver {
             Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),
             _ => {}
         }
-        // There may be no receivers.
+
+        // Sending fails only if there are no subscribers, which is fine.
         let _ = self.parts.events.send(event);
     }
 

@@ -198,9 +198,12 @@ impl Driver {
         });
     }
 
-    /// Reads on a blocking thread, except for one record in memory. A slow read fails while the
-    /// store is unresponsive, so that its query can ask the peers. A repeatable query asks them
-    /// anyway, so its read fails only once a call of the store has reached its time limit.
+    /// Starts a store read. It runs on a blocking thread, unless it gets a single record from an
+    /// in-memory store.
+    ///
+    /// A slow read fails if the store is unresponsive, so that its query can ask the peers instead.
+    /// A repeatable query asks the peers anyway, so its read fails only after a store call has
+    /// timed out.
     fn start_reading(&self, op: StoreOp, now: UnixTime, is_repeatable: bool) -> Reading {
         let reader = self.parts.reader.clone();
         let storage = self.parts.storage.clone();
@@ -209,6 +212,7 @@ impl Driver {
         let signers = self.parts.signers.clone();
         let environment = self.parts.rpc.environment.clone();
         let on_damage = on_damage(storage.clone());
+
         let is_page = matches!(&op, StoreOp::Get { query, .. } if query.kind.has_subkeys());
         let is_short = storage.is_in_memory && !is_page && matches!(op, StoreOp::Get { .. });
         let for_application = matches!(
@@ -219,6 +223,7 @@ impl Driver {
             }
         );
         let validator = for_application.then(|| policy.clone());
+
         let limit = if is_page {
             &self.page_reads
         } else {
@@ -229,6 +234,8 @@ impl Driver {
         let read = async move {
             let permit = limit.acquire(requester).await;
             let read = move || {
+                // The closure owns the permit, so a read counts against the limit until it really
+                // ends, even if nothing waits for it any more.
                 let _permit = permit;
                 let reply = answer::read(&reader, &op, &signers, &rules, now, on_damage);
                 reply.map(|reply| policy.filter_reply(reply))
@@ -239,6 +246,8 @@ impl Driver {
                 environment.blocking(read).await
             }
         };
+
+        // The timeout does not cancel the read. It only wakes this task to check on the store.
         tokio::spawn(async move {
             let mut read = pin!(read);
             loop {

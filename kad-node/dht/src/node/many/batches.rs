@@ -4,8 +4,8 @@ use kad_core::replication::summary::Prefix;
 
 use super::Item;
 
-/// Bytes of records in one batch. The caller is notified of each batch when it is stored: every 1.4
-/// seconds over an uplink of 6 Mbit/s.
+/// The maximum size of a batch. Outcomes are reported per batch, so the caller sees progress every
+/// 1.4 seconds on a 6 Mbit/s uplink.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Sorts records by key, and starts a new batch at each region boundary and where the limits of a
@@ -13,6 +13,7 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 pub(super) fn batches(mut records: Vec<Item>, bits: u8, max_records: usize) -> Vec<Vec<Item>> {
     records.sort_by_key(|record| record.key);
     let region = |record: &Item| Prefix::new(record.key.to_limbs()[0], bits);
+
     let mut batches: Vec<Vec<Item>> = Vec::new();
     let mut current = None;
     let mut bytes = 0;

@@ -1,4 +1,5 @@
-//! The description of a write of any kind, and the two functions through which all writes pass.
+//! Turns writes of every kind into drafts for the state machine. Single writes go through
+//! `Node::write`, and bulk writes through `Node::write_many`.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::node::{BatchReport, KeyOutcome, Node, PutOptions, Stored};
 /// One record to write.
 pub(super) enum Write {
     Draft(Draft),
-    /// The check of its type runs on the task of the caller, as it may be slow.
+    /// A typed record that has yet to be checked. The check may be slow, so it runs on the caller's
+    /// task rather than in the driver.
     Typed {
         id: RecordTypeId,
         key: Bytes,
@@ -69,6 +71,7 @@ impl Node {
             Write::Draft(draft) => draft,
             Write::Typed { id, key, value } => self.typed_draft(id, &key, &value)?,
         };
+
         if let Draft::Provider {
             provider,
             payload: Some(payload),
@@ -77,6 +80,7 @@ impl Node {
         {
             *payload = self.announced_payload(provider, payload).await;
         }
+
         self.put_draft(draft, options).await
     }
 
@@ -117,11 +121,12 @@ impl Node {
                     }))
                 }
             };
+
         self.put_drafts(drafts, options, done).await
     }
 
-    /// Checks the size early, so that an invalid value does not replace an earlier value of its key
-    /// in the same input.
+    /// Builds the draft of a pair in a bulk write. The size is checked here, before duplicate keys
+    /// are merged, so that an oversized value cannot displace an earlier, valid value.
     fn pair_draft(&self, key: Bytes, value: Bytes) -> Result<Draft, RecordError> {
         if value.len() > MAX_SIGNED_VALUE.min(self.rules().max_value) {
             return Err(RecordError::TooLarge);

@@ -1,4 +1,4 @@
-//! The write of one record, and its options.
+//! The `Put` future, which writes one record, and its options.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -19,13 +19,14 @@ use super::to_bytes;
 use crate::node::PutOptions;
 use crate::{Node, NodeError, Stored};
 
-/// The write or the deletion of one record of the [kind](super::kind) `K`. Set its options, and
-/// then await or spawn it.
+/// A future that writes or deletes one record of the [kind](super::kind) `K`. Set its options, then
+/// await or spawn it.
 ///
 /// # Errors
-/// [`NodeError::Unconfirmed`] if the write has failed after the record was sent: it has too few
-/// replicas, or has met a concurrent version. Its value may still spread. An immutable value has
-/// no versions, and fails with the plain reason, such as [`NodeError::QuorumNotMet`].
+/// [`NodeError::Unconfirmed`] if the write failed after the record was sent, because too few nodes
+/// stored it or a concurrent version was found. The write may still take effect. An immutable value
+/// has no versions, so it fails with the underlying error instead, such as
+/// [`NodeError::QuorumNotMet`].
 ///
 /// After any other error nothing was written: [`NodeError::Record`] for a key, a value or a TTL
 /// that is too long; [`NodeError::Denied`] or [`NodeError::Undecided`] from the deny list or the
@@ -36,8 +37,8 @@ use crate::{Node, NodeError, Stored};
 /// Setting an option after the first poll panics.
 ///
 /// # Cancel safety
-/// Dropping the future cancels the requests in flight. Some nodes may have stored the record, so a
-/// record that was sent still becomes a lease if it is to be republished.
+/// Dropping the future cancels the requests in flight, but some nodes may already have stored the
+/// record. If republishing was requested and the record was sent, this node still republishes it.
 #[must_use = "a write does nothing until it is awaited or spawned"]
 pub struct Put<K> {
     write: Lazy<'static, Arguments, BoxFuture<'static, Result<Stored, NodeError>>>,
@@ -69,12 +70,12 @@ impl<K> Put<K> {
         }
     }
 
-    /// Sets the number of acknowledgements after which the write returns, and without which it
-    /// fails. With 1, a node that is cut off writes to its own store. Default: the [quorum
-    /// rule](kad_core::quorum), which needs at least a majority of the replica set.
+    /// Sets how many acknowledgements the write needs to succeed. With 1, a node that is cut off
+    /// writes to its own store. Defaults to the [quorum rule](kad_core::quorum), which requires at
+    /// least a majority of the replica set.
     ///
-    /// 0 counts as 1. With more than the replication factor, the record is stored, and the write
-    /// fails.
+    /// A quorum of 0 is treated as 1. If the quorum exceeds the replication factor, the write fails
+    /// even though the record is stored.
     pub fn quorum(mut self, quorum: impl Into<Option<usize>>) -> Self {
         self.options().quorum = quorum.into();
         self
@@ -94,8 +95,9 @@ impl<K> Put<K> {
     /// by default. Without a TTL, a key-value pair [stays](crate::Retention) until it is
     /// replaced, and any other record lasts for [24 hours](crate::DEFAULT_TTL).
     ///
-    /// A signed record expires no earlier than the version that it replaces, or holders that have
-    /// missed the write would bring the old version back. A deletion ends both immediately.
+    /// A signed record never expires before the version that it replaces, because holders that
+    /// missed the write would otherwise bring the old version back. To remove a record sooner,
+    /// delete it.
     pub fn ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self
     where
         K: HasTtl,
@@ -104,14 +106,16 @@ impl<K> Put<K> {
         self
     }
 
-    /// Takes a *lease* on the record: this node keeps a replica, and stores the record again before
-    /// it expires, until the lease [is ended](crate::local_store::LocalStore::end_lease). A write
-    /// that fails ends no lease. It adds a lease only for a pair that may still spread, as that
-    /// pair ends the lease of its predecessor.
+    /// Takes a *lease* on the record: this node keeps a replica, and republishes the record before
+    /// it expires, until the lease [is ended](crate::local_store::LocalStore::end_lease).
     ///
-    /// Each republication has the same TTL, for an immutable value at least 24 hours. So the record
-    /// outlasts this node by the time in [`Stored::retention`]. With a TTL below 10 s, the write
-    /// fails with [`NodeError::TtlTooShort`].
+    /// A failed write does not end an existing lease, and normally does not create one. The
+    /// exception is a key-value pair that may still take effect: it is leased, because it displaces
+    /// the previous value along with that value's lease.
+    ///
+    /// The record is republished with the same TTL each time, which is at least 24 hours for an
+    /// immutable value. [`Stored::retention`] says how long the record survives after this node
+    /// stops. With a TTL below 10 s, the write fails with [`NodeError::TtlTooShort`].
     ///
     /// The node can republish immutable values, records of its own key and of its
     /// [signers](crate::Builder::signer), and typed records whose type returns
@@ -155,8 +159,8 @@ impl<K> Put<K> {
         self
     }
 
-    /// Writes only if this is the newest version; 0 if there is none, or if it has expired. A
-    /// deletion is a version too.
+    /// Makes the write conditional on `version` being the newest version. Pass 0 if the record
+    /// should not exist or should have expired. A tombstone counts as a version.
     ///
     /// The write succeeds if a majority of the replica set has stored it, and no holder
     /// reports a concurrent version afterwards. This detects a concurrent writer, but

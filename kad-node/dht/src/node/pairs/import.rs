@@ -151,6 +151,9 @@ impl Pairs<'_> {
     async fn put_batch(self, batch: Batch, report: &mut Imported) -> Result<(), NodeError> {
         let node = self.node;
         let clock = &OnceCell::new();
+
+        // Pairs without an expiry share one bulk put. The other pairs each have their own TTL, so
+        // they are written individually.
         let mut numbers = Vec::new();
         let mut lasting = Vec::new();
         let mut expiring = Vec::new();
@@ -171,6 +174,7 @@ impl Pairs<'_> {
             expiring.push(async move {
                 let ttl = Duration::from_secs(expires.secs_since(node.now()));
                 if ttl.is_zero() {
+                    // Before skipping a pair as expired, check that the local clock is not ahead.
                     let checked = clock.get_or_init(|| self.check_clock()).await;
                     return checked.clone().err().map(|error| (number, Err(error)));
                 }

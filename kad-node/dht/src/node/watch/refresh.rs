@@ -71,16 +71,21 @@ impl Refresher {
         }
     }
 
+    /// Refreshes the watch whenever its holders may have changed, and periodically otherwise.
     pub(super) async fn run(mut self) -> Infallible {
         let mut backoff = Backoff::new(MIN_INTERVAL, MAX_INTERVAL);
         let mut most_holders = 0;
         let mut complete_at = Instant::now();
+
         loop {
             let events = self.node.events();
             let isolated = isolated(self.node.events());
             let first_read = read_first(self.node.clone(), self.view.clone());
             let (result, ()) = tokio::join!(self.refresh(), first_read);
             let refreshed = Instant::now();
+
+            // `pause` is the backoff before the next refresh, and `interval` is how long to wait if
+            // nothing triggers a refresh.
             let mut pause = backoff.next_delay();
             let mut interval = IDLE_INTERVAL_PER_NODE * self.nodes.max(1) as u32;
             most_holders = most_holders
@@ -97,26 +102,31 @@ impl Refresher {
                 self.warn();
                 interval = pause;
             } else if self.is_undecided || !self.view.borrow().is_complete {
-                // The holders with the subscriptions lack records, or the validator has postponed some.
+                // Retry soon, because the subscribed holders lack records, or the validator has
+                // postponed a decision.
                 interval = pause;
             } else if self.remote.len() < most_holders {
-                // A holder that restarts causes no event. It is looked for at doubling intervals.
+                // A holder is missing, and no event will announce its restart. Wait as long as it
+                // has been missing, which doubles the interval each time.
                 interval = interval.min(complete_at.elapsed());
             }
+
             let mut policy_changes = self.policy_changes.clone();
             tokio::select! {
                 () = sleep(interval) => {}
                 () = self.holders_changed(events) => {}
                 Ok(()) = policy_changes.changed() => pause = Duration::ZERO,
             }
+
             if self.remote.len() == most_holders {
                 complete_at = Instant::now();
             }
             if refreshed.elapsed() > 2 * MAX_INTERVAL {
                 backoff.reset();
             }
-            // A faulty holder must not cause one refresh after another, so the whole pause applies
-            // while any holder is left.
+
+            // Back off, so that a faulty holder cannot trigger refreshes in a tight loop. The pause
+            // is cut short only if all subscriptions have ended or the node is isolated.
             sleep_until(refreshed + pause.min(RETRY_INTERVAL)).await;
             let all_ended = join_all(self.remote.iter_mut().map(Subscription::ended));
             tokio::select! {

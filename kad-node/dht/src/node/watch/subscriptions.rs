@@ -173,10 +173,12 @@ struct Requester {
 }
 
 impl Requester {
+    /// Long-polls one holder on behalf of all its subscribers. The error says why polling ended.
     async fn run(
         &mut self,
         mut arrivals: mpsc::Receiver<Subscriber>,
     ) -> Result<Infallible, String> {
+        // An empty first request fetches the holder's cursor and the record kinds that it supports.
         let began = Instant::now();
         let Changes {
             mut cursor,
@@ -184,21 +186,25 @@ impl Requester {
             kinds,
             ..
         } = self.ask(Watch::default()).await?;
-        // A holder stores no records of an optional kind that it lacks.
+
+        // A remote holder has no records of an optional kind that it does not support.
         let is_local = self.holder.id == self.node.id();
         let may_hold = |subscriber: &Subscriber| {
             let kind = subscriber.view.borrow().kind;
             is_local || kind.replicas().optional_kind().is_none() || kinds.contains(&kind)
         };
-        // A new subscriber replaces the waiting request, but not before an immediate answer could
-        // have arrived. Otherwise a steady arrival of subscribers would keep all answers out.
+
+        // A new subscriber restarts the pending request with new filters. Give each request a round
+        // trip first, or a steady stream of subscribers would cancel every response.
         let patience = began.elapsed() + MIN_INTERVAL;
+
         let mut useless_answers = 0;
         let mut arrived = Vec::from_iter(arrivals.recv().await);
         while useless_answers < MAX_USELESS_ANSWERS {
             arrived.extend(std::iter::from_fn(|| arrivals.try_recv().ok()));
             arrived.retain(may_hold);
             self.update_subscribers(std::mem::take(&mut arrived), depth);
+
             let sent = Instant::now();
             let filters = self.subscribers.keys().copied().collect();
             let request = Watch {
@@ -209,6 +215,7 @@ impl Requester {
                 sleep_until(sent + patience).await;
                 arrivals.recv().await
             };
+
             tokio::select! {
                 biased;
                 changes = self.ask(request) => {
@@ -218,6 +225,9 @@ impl Requester {
                     if changes.is_partial {
                         self.end_complete_lists();
                     }
+
+                    // A response without news is normal after a long wait. A holder that keeps
+                    // answering early without news is treated as faulty.
                     let is_useful = self.deliver(changes.records).await || sent.elapsed() > MAX_WAIT / 2;
                     useless_answers = if is_useful { 0 } else { useless_answers + 1 };
                     sleep_until(sent + MIN_INTERVAL).await;
@@ -225,6 +235,7 @@ impl Requester {
                 Some(subscriber) = arrival => arrived.push(subscriber),
             }
         }
+
         Err("its answers have no news".to_owned())
     }
 

@@ -53,10 +53,13 @@ pub(super) async fn execute(args: Args) -> CommandResult {
     let client = running_node(&args.node)?;
     let authority = args.authority.as_deref().map(read_secret).transpose();
     let authority = authority.map_err(|error| Failure::new(Code::LocalFile, ErrorChain(&error)))?;
+
+    // Resolve all selectors first, so that nothing is removed if a selector is invalid.
     let mut removals = BTreeSet::new();
     for selector in &args.selectors {
         removals.insert(plan(&client, selector, authority.is_some()).await?);
     }
+
     let mut total = Unpinned::default();
     for removal in removals {
         let mut request = match removal {
@@ -68,6 +71,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
         if let Some(key) = &authority {
             request = request.authority(key);
         }
+
         match request.json::<Unpinned>().await {
             Ok(unpinned) => {
                 total.restorable_until = total.restorable_until.or(unpinned.restorable_until);
@@ -84,6 +88,7 @@ pub(super) async fn execute(args: Args) -> CommandResult {
             }
         }
     }
+
     let removed = counted(total.pins, "pin");
     let text = match total.restorable_until {
         Some(time) => format!(

@@ -36,8 +36,8 @@ pub(super) enum Error {
     Unconfirmed,
 }
 
-/// Copies in both directions until both outputs have all data. A terminal has no end of file, so
-/// that input ends with the input of the peer.
+/// Copies data in both directions until each side has written all that the other side sent. Input
+/// from a terminal has no natural end, so it ends when the peer's input ends.
 pub(super) async fn exchange(
     tunnel: impl AsyncRead + AsyncWrite,
     mut input: impl AsyncRead + Unpin,
@@ -48,6 +48,7 @@ pub(super) async fn exchange(
     let (from_peer, mut to_peer) = split(tunnel);
     // Set once the output has all data, or has failed.
     let written = SetOnce::<Result<(), String>>::new();
+
     let sending = async {
         let mut buffer = vec![0; MAX_PAYLOAD];
         while !matches!(written.get(), Some(Err(_))) {
@@ -69,6 +70,8 @@ pub(super) async fn exchange(
                 }
             }
         }
+
+        // Mark the end of the input, then report to the peer whether its data was written here.
         if !matches!(written.get(), Some(Err(_))) {
             write_frame(&mut to_peer, END, &[]).await?;
         }
@@ -83,9 +86,11 @@ pub(super) async fn exchange(
         .await?;
         Err(Error::Output(error.clone()))
     };
+
     let sending = async {
         match sending.await {
-            // The frames that have arrived may have the reason.
+            // Hold this error back so that `receive` keeps running, because the frames that have
+            // already arrived may explain the failure.
             Err(Error::Unconfirmed) => Ok(Err(Error::Unconfirmed)),
             sent => sent.map(Ok),
         }
