@@ -10,7 +10,7 @@ import pytest
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--repeat", type=int, default=100, help="connections of each kind in test_connection_reliability")
     parser.addoption("--line", help="for test_slow_links: adsl, cable, fibre, mobile, satellite, or a rate like 2mbit")
-    parser.addoption("--screenshot", help="for test_dashboard: where to save the picture of the README")
+    parser.addoption("--screenshot", help="for test_dashboard and test_wallet: where to save the picture")
     parser.addoption("--size", type=int, help="for test_slow_links and test_objects: bytes of the file")
 
 

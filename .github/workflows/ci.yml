@@ -27,6 +27,9 @@ jobs:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
       - run: .ci/run
 
   # macOS runs the two commands of the README, which skip the tests that need Linux. The CLI needs Unix, so Windows runs the

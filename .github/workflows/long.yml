@@ -20,6 +20,7 @@ jobs:
           - churn
           - upgrade
           - api
+          - browser
           - python
           - simulations
           - nat
@@ -49,6 +50,10 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - if: matrix.suite == 'browser'
+        uses: actions/setup-node@v4
+        with:
+          node-version: 22
       # The corpus grows from run to run. A cache cannot be overwritten, so each run saves it under a new key.
       - if: matrix.suite == 'fuzz'
         uses: actions/cache@v4

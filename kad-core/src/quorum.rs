@@ -30,7 +30,7 @@
 //! In an [open](crate::NetworkKind::Open) network, an attacker can create any number of node ids.
 //! So if the nodes of an operation span at least four subnets (IPv4 /24, IPv6 /48), N, W and R
 //! count subnets instead of nodes, and the closest holder in each subnet votes for it. The local
-//! node counts as a separate subnet. For mutable records, W is raised until R + W > N + 1, so that
+//! node counts as a separate subnet. For records with versions, W grows until R + W > N + 1, so that
 //! reads and writes overlap in more than one subnet.
 //!
 //! With fewer than four subnets, every node votes. If some nodes share a subnet, that subnet might

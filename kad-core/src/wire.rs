@@ -42,7 +42,7 @@ pub use self::error::{DecodeError, EncodeError};
 use self::records::Context;
 use crate::protocol::Coverage;
 pub use crate::protocol::message::parse_software_version;
-use crate::protocol::message::{Rejection, Request, Response};
+use crate::protocol::message::{MAX_RECORDS, Rejection, Request, Response};
 use crate::{NetworkKind, Rules, UnixTime};
 
 /// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and
@@ -236,6 +236,17 @@ impl Codec {
     #[must_use]
     pub fn is_store(frame: &[u8]) -> bool {
         frame.get(1) == Some(&kind::STORE)
+    }
+
+    /// The number of records that decoding a STORE verifies at most; 0 for other frames.
+    #[must_use]
+    pub fn store_length(frame: &Bytes) -> usize {
+        match body::open(frame) {
+            Ok((header, mut body)) if header.kind == kind::STORE => {
+                body.count("records", MAX_RECORDS, 1).unwrap_or(0)
+            }
+            _ => 0,
+        }
     }
 
     /// Whether a frame claims to be a CALL without a key, which is for its recipient alone and no

@@ -1,4 +1,4 @@
-//! The HTTP API of a node, its read-only gateway, and its metrics. Needs the feature `api`, and
+//! The HTTP API of a node, its gateway, and its metrics. Needs the feature `api`, and
 //! Unix.
 //!
 //! Each route calls public methods of [`AppNode`] and its [`Node`](crate::Node). The module `types`
@@ -21,12 +21,13 @@
 //! |---|---|---|
 //! | [`Api::router`] | `/v1` and `/metrics` | a Unix socket, or calls in memory |
 //! | [`Api::authenticated_router`] | the same routes with a token, and the dashboard | TCP |
-//! | [`Api::gateway_router`] | files, directories and names by path | browsers and download tools, on another port |
+//! | [`Api::gateway_router`] | files, directories and names by path, and [`/dht`](DhtGateway) | browsers and download tools, on another port |
 //! | [`Api::metrics_router`] | `/metrics`, `/health`, `/livez` and `/readyz` | monitoring |
 
 mod access;
 mod content;
 mod dashboard;
+mod dht;
 mod directories;
 mod error;
 mod extract;
@@ -53,6 +54,8 @@ use tokio::sync::{Mutex, watch};
 
 pub use self::access::{ApiAccess, Hosts};
 use self::dashboard::Dashboard;
+pub use self::dht::DhtGateway;
+use self::dht::Holder;
 use self::directories::Directories;
 pub use self::error::EMPTY_REMEDY;
 pub use self::gateway::GatewayContent;
@@ -93,6 +96,8 @@ pub struct ApiOptions {
     pub mode: ModePolicy,
     /// The configured external address, which the status explains.
     pub external_address: Option<Peer>,
+    /// What web pages may do at `/dht` of the [gateway](Api::gateway_router). Default: nothing.
+    pub dht_gateway: Option<DhtGateway>,
 }
 
 impl ApiOptions {
@@ -119,6 +124,15 @@ impl ApiOptions {
     pub fn data(self, data: impl Into<Option<PathBuf>>) -> Self {
         Self {
             data: data.into(),
+            ..self
+        }
+    }
+
+    /// Sets `dht_gateway`.
+    #[must_use]
+    pub fn dht_gateway(self, dht_gateway: impl Into<Option<DhtGateway>>) -> Self {
+        Self {
+            dht_gateway: dht_gateway.into(),
             ..self
         }
     }
@@ -153,6 +167,7 @@ struct Shared {
     directories: Directories,
     queues: Queues,
     tunnels: Tunnels,
+    holder: Holder,
     page: Dashboard,
     latencies: Latencies,
     /// Held while the node leaves, so that a second request waits.
@@ -166,7 +181,12 @@ impl Api {
     /// The API of a node. It opens no socket; see [`serve`].
     #[must_use]
     pub fn new(node: AppNode, options: ApiOptions) -> Self {
+        let write_budget = options
+            .dht_gateway
+            .as_ref()
+            .map_or(0, |dht| dht.write_budget);
         let shared = Arc::new(Shared {
+            holder: Holder::new(&node, write_budget),
             options,
             started: Instant::now(),
             health: HealthCache::default(),
@@ -208,10 +228,12 @@ impl Api {
     }
 
     /// `/files/KEY/path` and `/names/NAME/path` without authentication. Browsers show the content
-    /// in a sandbox.
+    /// in a sandbox. Also `/dht`, if the options have a [`DhtGateway`].
     pub fn gateway_router(&self, hosts: Hosts, content: GatewayContent) -> Router {
-        self.finish(gateway::routes(content))
-            .layer(from_fn_with_state(hosts, access::check_host))
+        // `/dht` checks the origin instead of the host, which also defeats DNS rebinding.
+        let files =
+            gateway::routes(content).route_layer(from_fn_with_state(hosts, access::check_host));
+        self.finish(files.merge(dht::routes()))
     }
 
     /// `/metrics`, `/health`, `/livez` and `/readyz` without authentication. It refuses other

@@ -1,9 +1,12 @@
 """A tab with the node's dashboard in Debian's Chromium, operated by keyboard."""
 
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from importlib.resources import files
 from pathlib import Path
 
-from playwright.sync_api import Browser, Locator, expect
+from playwright.sync_api import Browser, Locator, expect, sync_playwright
 
 from processes import SECONDS
 
@@ -13,6 +16,14 @@ VIOLATIONS = """async () => (await axe.run({ preload: false, resultTypes: ["viol
 WIDE, NARROW = 1200, 320
 
 expect.set_options(timeout=SECONDS * 1000)
+
+
+@contextmanager
+def launch_chromium() -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-gpu"])
+        with closing(browser):
+            yield browser
 
 
 class Tab:

@@ -2,18 +2,17 @@
 
 import json
 import os
-import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from playwright.sync_api import Browser, expect, sync_playwright
+from playwright.sync_api import Browser, expect
 
 from network import MB, Network, Node, random_file, request, run, sizes, write_tree
 from processes import until
-from tab import NARROW, WIDE, Tab
+from tab import NARROW, WIDE, Tab, launch_chromium
 
 MARKUP = "<img src=x onerror=alert(1)>"
 ALL_LOOKS = [("light", NARROW), ("dark", WIDE), ("dark", NARROW), ("light", WIDE)]
@@ -21,10 +20,8 @@ ALL_LOOKS = [("light", NARROW), ("dark", WIDE), ("dark", NARROW), ("light", WIDE
 
 @pytest.fixture
 def chromium() -> Iterator[Browser]:
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-gpu"])
+    with launch_chromium() as browser:
         yield browser
-        browser.close()
 
 
 def family(network: Network, work: Path) -> list[Node]:

@@ -20,13 +20,21 @@ ROOT = Path(__file__).resolve().parents[2]
 
 PAGES = sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md"))
 WITH_SCRIPTS = [page for page in PAGES if "```sh run\n" in (ROOT / page).read_text()]
-GUIDES = [f"docs/{name}.md" for name in ("tutorial", "library", "from-libp2p", "operating", "how-it-works")]
+GUIDES = [f"docs/{name}.md" for name in ("tutorial", "library", "browsers", "from-libp2p", "operating", "how-it-works")]
 WITH_COMMANDS = sorted({"README.md", *WITH_SCRIPTS, *GUIDES})
-WITH_LINKS = ["*.md", "docs/**/*.md", "kad-*/*.md", "kad-node/*/*.md", "tests/*.md", "tests/sim/*.md"]
+WITH_LINKS = [
+    "*.md",
+    "docs/**/*.md",
+    "kad-*/*.md",
+    "kad-node/*/*.md",
+    "kad-node/examples/*/*.md",
+    "tests/*.md",
+    "tests/sim/*.md",
+]
 
 # tests/netns/test_members.py runs the blocks that are marked with a machine of docs/apps/members.md, or `source`;
-# tests/packages/test_service.py runs them with `package`.
-MARKS = ["run", "project", "server", "home", "office", "survivor", "source", "package"]
+# tests/packages/test_service.py runs them with `package`, and tests/browser with `browser`.
+MARKS = ["run", "project", "server", "home", "office", "survivor", "source", "package", "browser"]
 
 # Cargo needs the real home directory, which the fixtures hide.
 HOME = str(Path.home())

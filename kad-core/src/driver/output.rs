@@ -189,6 +189,8 @@ pub enum Check {
     Write,
     /// A put sends the record, and needs to know whether its slot is leased.
     Lease,
+    /// A put sends the record on behalf of this [client](crate::operation::PutOptions::client).
+    Client(Source),
 }
 
 /// Where the records of a [`StoreOp::Put`] come from.

@@ -146,6 +146,7 @@ impl<A: Address> Kademlia<A> {
                         quorum: wait.replicas(),
                         is_blind: false,
                         verifies_conflicts: false,
+                        client: None,
                     },
                 );
             }

@@ -62,6 +62,21 @@ impl Source {
         Self(Subnets::of_ip(ip).map_or_else(local, |subnets| subnets.host))
     }
 
+    /// A client without a node id as a sender: its /24 or /48, or else its private address.
+    #[must_use]
+    pub fn of_client(ip: IpAddr) -> Self {
+        // 6to4 (RFC 3056) gives each IPv4 address a /48, so a /24 would count as 256 subnets.
+        let ip = match ip {
+            IpAddr::V6(ip) if ip.segments()[0] == 0x2002 => {
+                Ipv4Addr::from_bits((ip.to_bits() >> 80) as u32).into()
+            }
+            ip => ip,
+        };
+        let sender =
+            Subnets::of_ip(ip).map_or_else(|| Self::of_host(ip).0, |subnets| subnets.narrow);
+        Self(sender & !PASSED_ON)
+    }
+
     /// The sender of the records that a peer passes on in a repair. Any node may have written them,
     /// so they have a quota of their own, and leave the peer's quota to its own writes.
     #[must_use]

@@ -4,6 +4,7 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::limits::source::Source;
 use crate::record::{
     Content, KeyValueVersion, MAX_CLOCK_SKEW, ReplicaClass, Slot, chosen_key, immutable_key,
     next_version, signed_key,
@@ -200,6 +201,10 @@ pub struct PutOptions {
     /// Caps the replication factor that is used to decide whether the put has succeeded. The record
     /// is still replicated according to its own class. Default [`ReplicaClass::All`].
     pub replication_factor: ReplicaClass,
+    /// The client on whose behalf a gateway writes a [`Draft::Record`]. The record is charged to
+    /// this client's quota in the local store, is never permanent, and neither begins nor ends a
+    /// lease. Bulk writes do not support this option. Default: this node writes for itself.
+    pub client: Option<Source>,
 }
 
 impl PutOptions {

@@ -75,6 +75,8 @@ pub(crate) struct Write {
     /// return once acknowledgements and reports together reach the write quorum, even if there is
     /// only one report.
     pub(crate) verifies_conflicts: bool,
+    /// [`PutOptions::client`].
+    pub(crate) client: Option<Source>,
 }
 
 /// A running put.
@@ -162,6 +164,7 @@ impl<A: Address> Put<A> {
         // its slot, or this node would keep republishing an older version beyond the tombstone's
         // expiry.
         options.republish |= is_deletion || is_lasting_pair;
+        options.republish &= options.client.is_none();
         let min = if options.republish && !is_deletion {
             MIN_REPUBLISH_TTL
         } else {
@@ -193,6 +196,9 @@ impl<A: Address> Put<A> {
             now.unix,
         )?;
 
+        if options.client.is_some() && record.expiry() == UnixTime::NEVER {
+            return Err(RecordError::NotACluster.into());
+        }
         if options.republish && !is_republishable(&record, &writer.signers, rules, now.unix) {
             return Err(PutErrorKind::NotRepublishable);
         }
@@ -229,6 +235,11 @@ impl<A: Address> Put<A> {
     /// The slot to which this put needs exclusive access, if any. Concurrent puts could sign the
     /// same version number, and a failed put could end the lease of another put.
     pub(crate) fn exclusive_slot(&self) -> Option<Slot> {
+        // A client's put does neither, and replays must not queue up in front of the owner.
+        if self.options.client.is_some() {
+            return None;
+        }
+
         let is_exclusive = self.record.kind() != Kind::Immutable || self.options.republish;
         is_exclusive.then(|| self.record.slot())
     }
@@ -302,20 +313,9 @@ impl<A: Address> Put<A> {
 
     /// Applies the rate limit, then either reads the current version or proceeds to the check.
     fn begin(&mut self, cx: &mut Context<'_>) -> Next<A> {
-        // Writers have a stricter rate limit than holders, to avoid sending a version that some
-        // holders accept and others refuse.
-        let slot = self.record.slot();
-        if slot.kind != Kind::Immutable {
-            if cx
-                .limits
-                .available(&slot, Source::UNKNOWN, cx.now.monotonic)
-                == 0
-            {
-                return Err(PutErrorKind::RateLimited);
-            }
-            cx.limits.record(slot, Source::UNKNOWN, cx.now.monotonic);
-        }
+        self.limit_rate(cx)?;
 
+        let slot = self.record.slot();
         self.is_in_cluster = matches!(self.draft, Draft::Pair { .. })
             && cx.config.network_kind == NetworkKind::Cluster;
 
@@ -323,9 +323,12 @@ impl<A: Address> Put<A> {
         // before it has changed anything.
         self.is_blind = self.sets_pair() && !cx.lacks_peers;
         let has_predecessor = matches!(self.draft, Draft::Pair { .. } | Draft::Signed { .. });
+        let may_meet_permanent_pair = self.options.client.is_some()
+            && slot.kind == Kind::KeyValue
+            && cx.config.network_kind != NetworkKind::Open;
         if self.is_blind {
             self.previous = cx.versions.newest(slot, None, cx.now.unix);
-        } else if has_predecessor || self.options.expected.is_some() {
+        } else if has_predecessor || may_meet_permanent_pair || self.options.expected.is_some() {
             return self.read(self.get(Read::Quorum), Reply::Ready, cx);
         }
 
@@ -336,6 +339,31 @@ impl<A: Address> Put<A> {
             self.sign(cached.unwrap_or(0), cx.now)?;
         }
         Ok(self.check())
+    }
+
+    /// Counts this put towards the rate limit of its slot. Writers have a stricter limit than
+    /// holders, to avoid sending a version that some holders accept and others refuse.
+    fn limit_rate(&self, cx: &mut Context<'_>) -> Result<(), PutErrorKind> {
+        let slot = self.record.slot();
+        let tokens = match (slot.kind, &self.draft) {
+            (Kind::Immutable, _) => 0,
+            // Any reader can replay a finished record, which must not use up the owner's rate.
+            // Holders count only new versions, so leave the limit to them.
+            (Kind::Signed | Kind::Provider, Draft::Record(_)) => 0,
+            // A replay with a later expiry is a new version to the holders, for which all clients
+            // of this node share one rate. A client gets half of that rate.
+            (Kind::Application(_), _) if self.options.client.is_some() => 2,
+            _ => 1,
+        };
+
+        let source = self.options.client.unwrap_or(Source::UNKNOWN);
+        if cx.limits.available(&slot, source, cx.now.monotonic) < tokens {
+            return Err(PutErrorKind::RateLimited);
+        }
+        for _ in 0..tokens {
+            cx.limits.record(slot, source, cx.now.monotonic);
+        }
+        Ok(())
     }
 
     const fn sets_pair(&self) -> bool {
@@ -376,6 +404,19 @@ impl<A: Address> Put<A> {
         });
         let current = self.previous.as_ref().map(|previous| previous.version());
         let newest = current.unwrap_or(0);
+
+        if self.options.client.is_some()
+            && let Some(previous) = &self.previous
+        {
+            // Another gateway has delivered the same record first.
+            if *previous == self.record {
+                return Ok(self.check());
+            }
+            // A client's record expires, and the permanent version could then return.
+            if previous.expiry() == UnixTime::NEVER {
+                return Err(RecordError::NotACluster.into());
+            }
+        }
 
         match self.options.expected {
             // The expected version may have reached only a few holders, so ask all holders before
@@ -487,7 +528,9 @@ impl<A: Address> Put<A> {
 
     /// Asks the driver to approve the record and, if it matters, whether the slot has a lease.
     fn check(&mut self) -> Step<Written<A>> {
-        let purpose = if self.takes_lease() || self.replaces_lease() {
+        let purpose = if let Some(client) = self.options.client {
+            Check::Client(client)
+        } else if self.takes_lease() || self.replaces_lease() {
             Check::Lease
         } else {
             Check::Write
@@ -531,6 +574,7 @@ impl<A: Address> Put<A> {
             quorum: options.quorum,
             is_blind: self.is_blind,
             verifies_conflicts: self.record.kind().has_one_version() && !self.has_false_report,
+            client: options.client,
         };
         self.wait(State::Sending, Action::Send(write))
     }
@@ -800,7 +844,8 @@ impl<A: Address> Put<A> {
     /// Whether a successful put must end the lease on an earlier version. If this node is not a
     /// holder, its store never sees the new version and would keep republishing the old version.
     fn replaces_lease(&self) -> bool {
-        !self.republishes() && self.record.kind() == Kind::KeyValue
+        // A client may have replayed the leased version itself.
+        self.options.client.is_none() && !self.republishes() && self.record.kind() == Kind::KeyValue
     }
 
     /// Returns the result, after ending a lease that the put has replaced or has taken in vain.

@@ -28,7 +28,7 @@ use crate::record::{Kind, Record, Slot};
 use crate::replication::replicas::{Next, Payload, Replicas, needs_lease_first};
 use crate::replication::{PlacementPolicy, holders};
 use crate::routing::density::SybilDefence;
-use crate::{Address, Contact, Event, Key, NetworkKind, NodeId, StoreReply};
+use crate::{Address, Contact, Event, Key, NetworkKind, NodeId, StoreReply, Verdict};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
@@ -54,6 +54,8 @@ pub(crate) struct StoreTask<A> {
     is_blind: bool,
     /// [`Write::verifies_conflicts`].
     verifies_conflicts: bool,
+    /// [`Write::client`].
+    client: Option<Source>,
     /// Whether the write returned before reaching its quorum because holders reported a newer
     /// version.
     is_contested: bool,
@@ -101,6 +103,7 @@ impl<A: Address> StoreTask<A> {
             quorum: None,
             is_blind: false,
             verifies_conflicts: false,
+            client: None,
             is_contested: false,
             voters: Voters::new(policy.kind, policy.k),
             knows_closest: false,
@@ -118,6 +121,7 @@ impl<A: Address> StoreTask<A> {
             quorum: write.quorum,
             is_blind: write.is_blind,
             verifies_conflicts: write.verifies_conflicts,
+            client: write.client,
             voters,
             ..Self::new(write.record, write.expected, reason, policy)
         }
@@ -441,8 +445,23 @@ impl<A: Address> StoreTask<A> {
         } else {
             QueryAction::PutOthers {
                 entries,
-                source: Source::UNKNOWN,
+                source: self.client.unwrap_or(Source::UNKNOWN),
             }
+        }
+    }
+
+    /// Decides what it means for a compare-and-swap that a holder has the same record already.
+    ///
+    /// A client sends its record through several gateways, so that is an acknowledgement. This node
+    /// sends its own record only once, so a rival has signed the same bytes, and was first.
+    fn interpret(&self, verdict: Verdict) -> Verdict {
+        let current = self.record.version();
+        let is_own_swap = self.client.is_none()
+            && self.record.kind() != Kind::KeyValue
+            && self.expected.is_some_and(|expected| expected < current);
+        match verdict {
+            Verdict::Unchanged if is_own_swap => Verdict::Conflict { current },
+            verdict => verdict,
         }
     }
 
@@ -538,7 +557,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     ) -> Result<LookupUpdate<A>, InvalidResponse> {
         match response {
             Response::Stored { verdicts, closer } => {
-                let verdict = *verdicts.first().ok_or(InvalidResponse)?;
+                let verdict = self.interpret(*verdicts.first().ok_or(InvalidResponse)?);
                 self.replicas.set_verified(from);
 
                 let is_final = self.replicas.on_verdict(from.id, verdict)
@@ -571,11 +590,16 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
-        match self.local {
-            LocalOp::Pending => self.local = LocalOp::Done,
-            _ => self.schedule = LocalOp::Done,
+        let mut verdict = reply.verdicts().next();
+        if self.local == LocalOp::Pending {
+            self.local = LocalOp::Done;
+            if self.replicas.is_local_holder {
+                verdict = verdict.map(|verdict| self.interpret(verdict));
+            }
+        } else {
+            self.schedule = LocalOp::Done;
         }
-        self.replicas.on_local_verdict(reply.verdicts().next());
+        self.replicas.on_local_verdict(verdict);
     }
 
     fn can_replace_peer(&self, peer: NodeId, lookup: Option<&Lookup<A>>) -> bool {

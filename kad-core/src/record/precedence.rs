@@ -46,8 +46,8 @@ pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Optio
     let order = stored.map(|stored| precedence(incoming.as_raw(), stored));
     let is_pair = incoming.kind() == Kind::KeyValue;
 
-    // A repair may have delivered a pair sooner than its writer.
-    let is_repeated = is_pair && order == Some(Ordering::Equal);
+    // A repair, or another gateway of the same client, may have delivered the record first.
+    let is_repeated = order == Some(Ordering::Equal);
     if let Some((expected, stored)) = expected.zip(stored)
         && !is_repeated
     {

@@ -28,6 +28,15 @@ pub const MAX_WAIT: Duration = Duration::from_secs(19);
 /// Most filters in a request: 36 KiB.
 pub const MAX_FILTERS: usize = 4096;
 
+/// Most keys in a [`KeyWatch`].
+pub const MAX_KEYS: usize = 128;
+
+/// The extension of WATCH that has the rest of the key of each filter.
+const EXTENSION_KEYS: u16 = 1;
+
+/// Bytes of a key that are not in its filter.
+const SUFFIX_BYTES: usize = 24;
+
 /// Most kinds in an answer.
 const MAX_KINDS: usize = 256;
 
@@ -55,6 +64,16 @@ pub struct Watch {
     pub cursor: Option<u64>,
     /// The filters; at most [`MAX_FILTERS`].
     pub filters: Vec<Filter>,
+}
+
+/// The request WATCH to a gateway, which needs whole keys to find their holders. A holder reads the
+/// same frame as a [`Watch`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyWatch {
+    /// The cursor of the gateway's previous answer.
+    pub cursor: Option<u64>,
+    /// At most [`MAX_KEYS`] keys, each with its kind of record.
+    pub keys: Vec<(Kind, Key)>,
 }
 
 /// The answer CHANGES.
@@ -85,6 +104,10 @@ impl Watch {
     /// # Errors
     /// If it has too many filters.
     pub fn encode(&self) -> Result<Bytes, EncodeError> {
+        self.body()?.finish()
+    }
+
+    fn body(&self) -> Result<BodyWriter, EncodeError> {
         if self.filters.len() > MAX_FILTERS {
             return Err(EncodeError::TooManyElements("filters"));
         }
@@ -94,7 +117,7 @@ impl Watch {
         for &Filter(kind, prefix) in &self.filters {
             body.value(&(kind.to_u8(), prefix))?;
         }
-        body.finish()
+        Ok(body)
     }
 
     /// Decodes a request, without the filters for unknown kinds of records.
@@ -110,6 +133,62 @@ impl Watch {
             filters.extend(Kind::from_u8(kind).map(|kind| Filter(kind, prefix)));
         }
         body.finish().map(|()| Self { cursor, filters })
+    }
+}
+
+impl KeyWatch {
+    /// Encodes the request.
+    ///
+    /// # Errors
+    /// If it has too many keys.
+    pub fn encode(&self) -> Result<Bytes, EncodeError> {
+        if self.keys.len() > MAX_KEYS {
+            return Err(EncodeError::TooManyElements("keys"));
+        }
+
+        let mut watch = Watch {
+            cursor: self.cursor,
+            filters: Vec::new(),
+        };
+        let mut suffixes = Vec::new();
+        for &(kind, key) in &self.keys {
+            watch.filters.push(Filter::new(kind, key));
+            suffixes.extend_from_slice(&key.to_bytes()[8..]);
+        }
+        watch
+            .body()?
+            .finish_with(&[Some((EXTENSION_KEYS, &suffixes))])
+    }
+
+    /// Decodes a request.
+    ///
+    /// # Errors
+    /// If the frame is not a valid WATCH, lacks the rest of a key, or has an unknown kind of record.
+    pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
+        let (_, mut body) = open(frame, WATCH)?;
+        let cursor = body.value()?;
+        let mut filters = Vec::new();
+        for _ in 0..body.count("filters", MAX_KEYS, FILTER_BYTES)? {
+            let (kind, prefix) = body.value()?;
+            let kind = Kind::from_u8(kind).ok_or(DecodeError::UnknownValue("kind of record"))?;
+            filters.push(Filter(kind, prefix));
+        }
+
+        let [suffixes] = body.finish_with([EXTENSION_KEYS])?;
+        let suffixes = suffixes.unwrap_or_default();
+        if suffixes.len() != filters.len() * SUFFIX_BYTES {
+            return Err(DecodeError::UnknownValue("length of keys"));
+        }
+
+        let mut keys = Vec::new();
+        for (Filter(kind, prefix), suffix) in filters.into_iter().zip(suffixes.chunks(SUFFIX_BYTES))
+        {
+            let mut key = [0; 32];
+            key[..8].copy_from_slice(&prefix);
+            key[8..].copy_from_slice(suffix);
+            keys.push((kind, Key::from_bytes(key)));
+        }
+        Ok(Self { cursor, keys })
     }
 }
 

@@ -35,6 +35,7 @@ pub use crate::tasks::{TaskGuard, Tasks};
 use crate::{Builder, Node, NodeError, Put, SpawnError, Value};
 
 pub mod atomic_file;
+pub mod gateway;
 pub mod private;
 pub mod secrets;
 

@@ -12,6 +12,7 @@ use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
 use bytes::Bytes;
+use futures::{TryStreamExt as _, future};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use kad_core::Key;
 use kad_core::routing::ID_BYTES;
@@ -160,8 +161,16 @@ pub(super) async fn check_encoding(request: Request, next: Next) -> Result<Respo
 
 /// Reads a body of at most `limit` bytes.
 pub(super) async fn small_body(body: Body, limit: usize) -> Result<Bytes, Problem> {
-    match timeout(BODY_TIMEOUT, Limited::new(body, limit).collect()).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
+    // Copy each piece. It shares a whole read buffer, so keeping the pieces of a body that arrives
+    // byte by byte would take a thousand times its size.
+    let pieces = Limited::new(body, limit).into_data_stream();
+    let collected = pieces.try_fold(Vec::new(), |mut bytes, piece| {
+        bytes.extend_from_slice(&piece);
+        future::ok(bytes)
+    });
+
+    match timeout(BODY_TIMEOUT, collected).await {
+        Ok(Ok(bytes)) => Ok(bytes.into()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Problem::new(
             Code::TooLarge,
             format!("the value is larger than {limit} bytes"),

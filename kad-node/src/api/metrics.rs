@@ -102,6 +102,7 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
     let transport = &stats.transport;
     let storage = &stats.storage;
     let disk = shared.options.data.as_deref().and_then(DiskSpace::of);
+    let dht = shared.options.dht_gateway.as_ref();
 
     let assessed = |figure: fn(&Health) -> u64| health.as_ref().map(|health| figure(health) as f64);
     let flag = |is_set: bool| Some(f64::from(is_set));
@@ -157,6 +158,9 @@ async fn collect(api: &Api) -> Result<Registry, NodeError> {
         ("kad_disk_size_bytes", "Size of the disk of the store", disk.and_then(|disk| number(disk.size))),
         ("kad_http_transfers", "Running uploads and downloads", Some(queues.iter().map(|queue| queue.running() as f64).sum())),
         ("kad_http_transfers_waiting", "Transfers that wait for their turn", Some(queues.iter().map(|queue| queue.waiting() as f64).sum())),
+        ("kad_gateway_budget_bytes", "The value of --gateway-write", dht.map(|dht| dht.write_budget as f64)),
+        ("kad_gateway_budget_used_bytes", "Bytes that count against --gateway-write", dht.map(|_| shared.holder.budget_used() as f64)),
+        ("kad_gateway_watched_keys", "Keys that the gateway watches for web pages", dht.map(|_| shared.holder.watched_keys() as f64)),
         ("kad_uptime_seconds", "Time since the start", Some(shared.started.elapsed().as_secs_f64())),
         ("process_cpu_seconds_total", "User and system CPU time", cpu_seconds()),
         ("process_resident_memory_bytes", "Resident memory", resident_bytes()),

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kad_core::ErrorChain;
+use kad_core::limits::{Source, eviction_victim};
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -25,7 +27,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::either::Either;
 
-/// Connections of one listener. A further connection replaces the oldest idle connection, or waits.
+/// Connections of one listener. A further connection replaces an idle connection, or waits.
 const MAX_CONNECTIONS: usize = 2048;
 
 /// The time for the headers of a request, and between two requests.
@@ -69,7 +71,8 @@ type Stream = Either<TcpStream, UnixStream>;
 #[derive(Clone, Default)]
 pub(super) struct Connection {
     closing: Arc<Notify>,
-    pub(super) is_tcp: bool,
+    /// The other end of a TCP connection.
+    pub(super) peer: Option<SocketAddr>,
 }
 
 impl Connection {
@@ -78,6 +81,15 @@ impl Connection {
 
     pub(super) fn close(&self) {
         self.closing.notify_one();
+    }
+
+    pub(super) const fn is_tcp(&self) -> bool {
+        self.peer.is_some()
+    }
+
+    fn source(&self) -> Source {
+        self.peer
+            .map_or(Source::UNKNOWN, |peer| Source::of_client(peer.ip()))
     }
 
     fn is_idle(&self) -> bool {
@@ -96,8 +108,8 @@ impl<S: Sync> FromRequestParts<S> for Connection {
 /// Serves HTTP/1.1 until the future is dropped, which closes all connections except tunnels.
 ///
 /// A client must send its headers within 8 s. A listener accepts up to 2,048 connections, or 3/8 of
-/// the process's open file limit if that is lower. At the limit, the oldest idle connection is
-/// closed to make room.
+/// the process's open file limit if that is lower. At the limit, the subnet with the most idle
+/// connections loses its oldest idle connection.
 pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
     let listener = listener.into();
     let mut tasks = JoinSet::new();
@@ -121,10 +133,10 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
         open.retain(|(_, task, _)| !task.is_finished());
 
         match accepted {
-            Some(Ok(stream)) => {
+            Some(Ok((stream, peer))) => {
                 let connection = Connection {
                     closing: Arc::default(),
-                    is_tcp: matches!(stream, Either::Left(_)),
+                    peer,
                 };
                 open.push_back((
                     connection.clone(),
@@ -138,12 +150,18 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
             None => tracing::debug!("a listener has its {limit} HTTP connections"),
         }
 
-        // The limit is reached, or `accept` has failed. Make room by closing the oldest idle
-        // connection, or wait if there is none.
-        match open.iter().find(|(connection, _, accepted)| {
-            connection.is_idle() && accepted.elapsed() >= MIN_IDLE_AGE
-        }) {
-            Some((_, task, _)) => {
+        // The limit is reached, or `accept` has failed. Make room by closing an idle connection, or
+        // wait if there is none.
+        let now = Instant::now();
+        let mut idle = Vec::new();
+        for (connection, task, accepted) in &open {
+            if connection.is_idle() {
+                let age = now - *accepted;
+                idle.push(((task, age), connection.source(), age));
+            }
+        }
+        match eviction_victim(idle.into_iter()).filter(|(_, age)| *age >= MIN_IDLE_AGE) {
+            Some((task, _)) => {
                 task.abort();
                 tasks.join_next().await;
             }
@@ -188,15 +206,15 @@ async fn serve_connection(stream: Stream, connection: Connection, router: Router
 }
 
 impl ApiListener {
-    async fn accept(&self) -> io::Result<Stream> {
+    async fn accept(&self) -> io::Result<(Stream, Option<SocketAddr>)> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, _) = listener.accept().await?;
+                let (stream, peer) = listener.accept().await?;
                 // This fails only for a connection that has ended.
                 let _ = stream.set_nodelay(true);
-                Ok(Either::Left(stream))
+                Ok((Either::Left(stream), Some(peer)))
             }
-            Self::Unix(listener) => Ok(Either::Right(listener.accept().await?.0)),
+            Self::Unix(listener) => Ok((Either::Right(listener.accept().await?.0), None)),
         }
     }
 }

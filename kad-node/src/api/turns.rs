@@ -203,7 +203,7 @@ pub(super) async fn within_pause<T>(
     connection: &Connection,
     client: impl Future<Output = T>,
 ) -> Result<T, Problem> {
-    let limit = if connection.is_tcp {
+    let limit = if connection.is_tcp() {
         MAX_PAUSE
     } else {
         Duration::MAX

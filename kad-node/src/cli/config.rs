@@ -6,7 +6,7 @@ pub(crate) mod keys;
 mod values;
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -118,6 +118,13 @@ pub(crate) struct Settings {
     pub(crate) api: Option<SocketAddr>,
     pub(crate) gateway: Option<SocketAddr>,
     pub(crate) gateway_content: Option<ContentSetting>,
+    pub(crate) gateway_dht: Vec<String>,
+    #[serde(
+        serialize_with = "values::size_text",
+        deserialize_with = "values::gateway_write"
+    )]
+    pub(crate) gateway_write: Option<u64>,
+    pub(crate) gateway_proxy: Option<IpAddr>,
     pub(crate) http_host: Vec<String>,
     pub(crate) metrics: Option<SocketAddr>,
     #[serde(with = "ParametersTable")]
@@ -164,6 +171,9 @@ impl Default for Settings {
             api: None,
             gateway: None,
             gateway_content: None,
+            gateway_dht: Vec::new(),
+            gateway_write: None,
+            gateway_proxy: None,
             http_host: Vec::new(),
             metrics: None,
             parameters: Parameters::default(),

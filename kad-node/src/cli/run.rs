@@ -3,6 +3,7 @@
 mod announce;
 mod arguments;
 mod custom;
+mod dht_gateway;
 mod listeners;
 mod parent;
 mod shutdown;
@@ -84,6 +85,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let data = start.data.as_ref();
     let starting = systemd::StartGuard::new();
     let (socket, socket_guard) = data.map(DataDirectory::listen).transpose()?.unzip();
+    let dht_gateway = dht_gateway::configure(settings, data)?;
     let listeners = Listeners::bind(settings, data)?;
     let backend = signals.interruptible(custom::open_backend(data)).await?;
     let is_store_shared = match &backend {
@@ -102,7 +104,8 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         );
     }
 
-    let api = Api::new(node.clone(), api_options(&args, settings, data));
+    let options = api_options(&args, settings, data).dht_gateway(dht_gateway);
+    let api = Api::new(node.clone(), options);
     let mut tasks = JoinSet::new();
     if let Some(socket) = socket {
         tasks.spawn(serve(socket, api.router()));

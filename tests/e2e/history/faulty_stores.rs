@@ -29,8 +29,8 @@ fn broken(fault: Fault) -> PutRule {
         _ if record.kind() != Kind::Signed => put_status(held, record, expected),
         Fault::KeepsFirst if held.is_none() => Verdict::Stored,
         Fault::KeepsLast => Verdict::Stored,
-        // Acknowledged, and not stored.
-        Fault::KeepsFirst | Fault::KeepsNothing => Verdict::Unchanged,
+        // Acknowledged, and not stored. To a compare-and-swap, `Unchanged` would be a conflict.
+        Fault::KeepsFirst | Fault::KeepsNothing => Verdict::Unchecked,
         Fault::IgnoresDeletions if record.is_tombstone() => Verdict::Unchanged,
         Fault::IgnoresDeletions => put_status(held, record, expected),
     })

@@ -7,10 +7,11 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
-from .cable import enter_namespace
+from .cable import enter, enter_namespace
 
 NAMESPACES = Path("/run/netns")
 
@@ -61,6 +62,16 @@ class Namespace:
     def start(self, *command: str, **options: object) -> subprocess.Popen:
         """Starts a process here. It gets its own session, so that Ctrl-C does not reach it."""
         return subprocess.Popen(self.inside(*command), start_new_session=True, **options)
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Moves the calling thread here for a block. The sockets, threads and processes that it creates stay here."""
+        with open("/proc/thread-self/ns/net", "rb") as original:
+            enter_namespace(self.name)
+            try:
+                yield
+            finally:
+                enter(original)
 
     def within(self, action: Callable[[], None]) -> None:
         """Runs an action here, in its own thread, because namespaces belong to threads."""

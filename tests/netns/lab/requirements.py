@@ -10,8 +10,10 @@ BUILD = "run `cargo build --workspace`, and add target/debug to PATH"
 
 REMEDIES = {
     **dict.fromkeys(("kad-node", "calls", "public_network", "response_times", "lookups_during_put"), BUILD),
-    "mainline": "run `cargo build --example mainline`, and add target/debug/examples to PATH",
+    **dict.fromkeys(("poll", "record_cases"), BUILD),
+    **dict.fromkeys(("mainline", "profiles"), "run `cargo build --examples`, and add target/debug/examples to PATH"),
     **dict.fromkeys(("ip", "tc", "nft", "ssh", "scp", "sshd"), "run `.ci/setup`"),
+    **dict.fromkeys(("caddy", "npm"), "run `.ci/setup browser`"),
     **dict.fromkeys(("miniupnpd", "aria2c", "node"), "run `.ci/setup long`"),
     "iperf3": "run `.ci/setup speed`",
 }

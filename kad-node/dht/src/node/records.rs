@@ -79,7 +79,7 @@ impl Node {
         })
     }
 
-    pub(super) async fn find(
+    pub(crate) async fn find(
         &self,
         key: Key,
         kind: Kind,

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::stream::{self, BoxStream, StreamExt as _};
+use kad_core::limits::Source;
 use kad_core::record::{Slot, version_order};
 use kad_core::{Input, Key, Kind, Listing, NodeId, Record, UnixTime};
 use tokio::sync::watch;
@@ -96,6 +97,24 @@ impl Change<Pair> {
 }
 
 impl Node {
+    /// Watches the whole records under a key, including tombstones, for the clients of a gateway.
+    pub(crate) fn watch_records(
+        &self,
+        key: Key,
+        kind: Kind,
+        client: Source,
+    ) -> BoxStream<'static, Result<Listing<Record>, NodeError>> {
+        self.observe(View::for_client(key, kind, client), |_, view, now, _| {
+            let records = view.records().filter(|record| record.expiry() > now);
+            let is_confirmed = view.failure.is_none();
+            vec![Listing::new(
+                records.cloned().collect(),
+                view.is_complete,
+                is_confirmed,
+            )]
+        })
+    }
+
     /// Watches the entries of a typed record.
     pub(super) fn watch_entries(
         &self,
@@ -147,20 +166,23 @@ impl Node {
         identity: fn(&T) -> I,
     ) -> BoxStream<'static, Result<Listing<T>, NodeError>> {
         let mut last = None;
-        self.observe(key, kind, move |node, view, now, has_recovered| {
-            let live = Vec::from_iter(view.records().filter(|record| record.is_live(now)));
-            let count = live.len();
-            let items = to_items(node, live);
-            let is_complete = view.is_complete && items.len() == count;
-            let state = Some((Vec::from_iter(items.iter().map(identity)), is_complete));
-            if state == last && !has_recovered {
-                return Vec::new();
-            }
-            last = state;
+        self.observe(
+            View::new(key, kind),
+            move |node, view, now, has_recovered| {
+                let live = Vec::from_iter(view.records().filter(|record| record.is_live(now)));
+                let count = live.len();
+                let items = to_items(node, live);
+                let is_complete = view.is_complete && items.len() == count;
+                let state = Some((Vec::from_iter(items.iter().map(identity)), is_complete));
+                if state == last && !has_recovered {
+                    return Vec::new();
+                }
+                last = state;
 
-            let is_confirmed = view.failure.is_none();
-            vec![Listing::new(items, is_complete, is_confirmed)]
-        })
+                let is_confirmed = view.failure.is_none();
+                vec![Listing::new(items, is_complete, is_confirmed)]
+            },
+        )
     }
 
     /// Watches a record without subkeys.
@@ -172,8 +194,7 @@ impl Node {
     ) -> BoxStream<'static, Result<Change<T>, NodeError>> {
         let mut reported = Reported::Before(after);
         self.observe(
-            slot.key,
-            slot.kind,
+            View::new(slot.key, slot.kind),
             move |node, view, now, has_recovered| {
                 let record = view.records().next().filter(|record| record.expiry() > now);
                 if let Some(record) = record {
@@ -204,14 +225,13 @@ impl Node {
     /// last argument says whether this is the first successful read since an error was yielded.
     fn observe<T: Send + 'static>(
         &self,
-        key: Key,
-        kind: Kind,
+        view: View,
         report: impl FnMut(&Self, &View, UnixTime, bool) -> Vec<T> + Send + 'static,
     ) -> BoxStream<'static, Result<T, NodeError>> {
         let node = self.clone();
         let start = async move {
             stream::unfold(
-                (Observer::start(node, key, kind), report),
+                (Observer::start(node, view), report),
                 |(mut observer, mut report)| async move {
                     let items = observer.next(&mut report).await?;
                     Some((stream::iter(items), (observer, report)))
@@ -275,8 +295,8 @@ struct Observer {
 }
 
 impl Observer {
-    fn start(node: Node, key: Key, kind: Kind) -> Self {
-        let (sender, view) = watch::channel(View::new(key, kind));
+    fn start(node: Node, view: View) -> Self {
+        let (sender, view) = watch::channel(view);
         let refreshing = Refresher::new(node.clone(), sender).run();
         let task = TaskGuard::spawn(node.inner.tasks.finite("watch", refreshing.map(drop)));
         Self {

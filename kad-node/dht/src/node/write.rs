@@ -30,7 +30,7 @@ const BACKGROUND_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Node {
     /// Writes one record.
-    pub(super) async fn put_draft(
+    pub(crate) async fn put_draft(
         &self,
         draft: Draft,
         options: PutOptions,

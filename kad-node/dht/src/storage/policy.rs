@@ -163,7 +163,7 @@ impl Policy {
 
     /// Decides about a record within the quota of the subnet that has sent it. A record that gets no
     /// permit in time is postponed.
-    async fn decide_within_quota(
+    pub(crate) async fn decide_within_quota(
         &self,
         record: &Record,
         origin: RecordOrigin,

@@ -105,6 +105,8 @@ pub enum RecordOrigin {
     Holder(NodeId),
     /// This node has the record already: in its store, or in the memory of a read or a watch.
     Local,
+    /// A client of this node's gateway, such as a web page, writes the record. It has no proven id.
+    Client,
 }
 
 /// A record of any kind, as an application writes and reads it.

@@ -27,7 +27,7 @@ pub(super) async fn open_dashboard(
     Query(query): Query<DashboardQuery>,
     connection: Connection,
 ) -> Reply<DashboardAddress> {
-    if connection.is_tcp {
+    if connection.is_tcp() {
         return Err(Problem::new(
             Code::Forbidden,
             "only clients of the Unix socket can open the dashboard",

@@ -235,7 +235,7 @@ fn allowed(list: Option<&str>) -> Result<Vec<Allowed>, Problem> {
 /// A token must not open the node's local network to peers, or the services of peers to that
 /// network.
 fn check_local(connection: &Connection, is_local: bool) -> Result<(), Problem> {
-    if is_local || !connection.is_tcp {
+    if is_local || !connection.is_tcp() {
         Ok(())
     } else {
         Err(Problem::new(

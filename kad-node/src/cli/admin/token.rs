@@ -20,12 +20,15 @@ use crate::unstable::secrets;
 Example:
   curl -H \"Authorization: Bearer $(kad-node admin token)\" http://127.0.0.1:4080/v1/status
 
-'kad-node run --api ADDR' makes the tokens. To replace them, delete the files token and token.read in the data \
+'kad-node run --api ADDR' makes the tokens. To replace a token, delete token, token.read or token.gateway in the data \
 directory, and restart the node.")]
 pub(crate) struct Args {
     /// Print the token that allows only reading
     #[arg(long)]
     read_only: bool,
+    /// Print the token that web pages need for the gateway of a closed network
+    #[arg(long, conflicts_with = "read_only")]
+    gateway: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -34,30 +37,33 @@ pub(crate) struct Args {
 pub(crate) enum Token {
     Full,
     ReadOnly,
+    Gateway,
 }
 
 pub(crate) fn execute(args: &Args) -> CommandResult {
     let data = args.node.required_directory()?;
     let kind = if args.read_only {
         Token::ReadOnly
+    } else if args.gateway {
+        Token::Gateway
     } else {
         Token::Full
     };
     let token = kind.read(&data)?.ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(
-            if data.is_system() {
-                format!(
-                    "set 'api' in {}, and run 'sudo systemctl restart {}'",
-                    system_service::config_file(),
-                    daemon::name()
-                )
-            } else {
-                format!(
-                    "start the node with '{} --api 127.0.0.1:4080'",
-                    data.run_command()
-                )
-            },
-        )
+        Failure::new(Code::NotFound, format!("{data} has no token")).with_hint(if args.gateway {
+            "only a node of a closed network that runs with --gateway-dht has this token".to_owned()
+        } else if data.is_system() {
+            format!(
+                "set 'api' in {}, and run 'sudo systemctl restart {}'",
+                system_service::config_file(),
+                daemon::name()
+            )
+        } else {
+            format!(
+                "start the node with '{} --api 127.0.0.1:4080'",
+                data.run_command()
+            )
+        })
     })?;
     Ok(Output::new(json!({ "token": token }), token))
 }
@@ -94,6 +100,7 @@ impl Token {
         data.path.join(match self {
             Self::Full => "token",
             Self::ReadOnly => "token.read",
+            Self::Gateway => "token.gateway",
         })
     }
 }

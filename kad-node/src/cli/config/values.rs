@@ -9,7 +9,8 @@ use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de};
 
 use crate::Peer;
 use crate::cli::parse::{
-    parse_duration, parse_external_address, parse_max_storage, parse_parity, parse_rate,
+    parse_bytes, parse_duration, parse_external_address, parse_max_storage, parse_parity,
+    parse_rate,
 };
 use crate::files::Parity;
 
@@ -43,15 +44,29 @@ pub(crate) fn external_address<'de, D: Deserializer<'de>>(
 pub(crate) fn max_storage<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<u64>, D::Error> {
+    size(deserializer, "max_storage", parse_max_storage)
+}
+
+pub(crate) fn gateway_write<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<u64>, D::Error> {
+    size(deserializer, "gateway_write", parse_bytes)
+}
+
+/// A size, as a number of bytes or as a text with a unit.
+fn size<'de, D: Deserializer<'de>>(
+    deserializer: D,
+    key: &str,
+    parse: fn(&str) -> Result<u64, String>,
+) -> Result<Option<u64>, D::Error> {
     let text = match toml::Value::deserialize(deserializer)? {
         toml::Value::String(text) => text,
         toml::Value::Integer(bytes) => bytes.to_string(),
         _ => String::new(),
     };
-    let bytes = parse_max_storage(&text);
-    bytes
+    parse(&text)
         .map(Some)
-        .map_err(|error| de::Error::custom(format!("max_storage: {error}")))
+        .map_err(|error| de::Error::custom(format!("{key}: {error}")))
 }
 
 pub(crate) fn parity<'de, D: Deserializer<'de>>(

@@ -84,10 +84,10 @@ pub(super) fn announce(
         socket: data.map(|data| data.socket().display().to_string()),
         http,
     };
-    Output::new(&started, describe(&started))
+    Output::new(&started, describe(&started, settings))
 }
 
-fn describe(started: &Started) -> String {
+fn describe(started: &Started, settings: &Settings) -> String {
     let mut text = Columns::new();
     text.fields("member", &started.member);
     text.field("node id", &started.id);
@@ -123,6 +123,10 @@ fn describe(started: &Started) -> String {
     text.fields(
         "gateway",
         gateway.map(|address| format!("http://{address}/files/KEY")),
+    );
+    text.fields(
+        "pages",
+        gateway.and_then(|address| super::dht_gateway::describe(address, settings)),
     );
     text.fields(
         "metrics",

@@ -1,7 +1,7 @@
 //! The flags of `run`. Each setting has a config key of the same name; `--no-relay` is
 //! `relay = false`, `--store` is `store_url`, and `--mdns` is `mdns_discovery`.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU64;
 use std::path::{self, PathBuf};
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::cli::failure::Failure;
 use crate::cli::key::read_key;
 use crate::cli::log::LogFormat;
 use crate::cli::parse::{
-    parse_duration, parse_external_address, parse_listen, parse_max_storage, parse_rate,
+    parse_bytes, parse_duration, parse_external_address, parse_listen, parse_max_storage,
+    parse_rate,
 };
 use crate::cli::saved_settings::{Changes, SavedSettings};
 use crate::cli::{member, system_service};
@@ -127,9 +128,20 @@ pub(crate) struct Args {
     /// token
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = "HTTP")]
     gateway: Option<SocketAddr>,
-    /// What the gateway serves [default: all on loopback, else pinned]
+    /// What the gateway serves [default: all on loopback without --gateway-dht, else pinned]
     #[arg(long, value_enum, value_name = "CONTENT", help_heading = "HTTP")]
     gateway_content: Option<ContentSetting>,
+    /// Let web pages of this origin read records through the gateway, such as https://app.example, or
+    /// '*' for all origins; repeat the flag for more than one
+    #[arg(long, value_name = "ORIGIN", help_heading = "HTTP")]
+    #[allow(rustdoc::bare_urls, reason = "this is the text of --help")]
+    gateway_dht: Vec<String>,
+    /// Let these pages write too, up to this total size of unexpired records, such as 500MB
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "HTTP")]
+    gateway_write: Option<u64>,
+    /// Address of the gateway's reverse proxy, whose X-Forwarded-For header names the client
+    #[arg(long, value_name = "IP", help_heading = "HTTP")]
+    gateway_proxy: Option<IpAddr>,
     /// DNS name, without a port, under which clients reach the API or the gateway; repeat the flag
     /// for more than one
     #[arg(long, value_name = "NAME", help_heading = "HTTP")]
@@ -242,6 +254,9 @@ impl Args {
         settings.api = self.api.or(settings.api);
         settings.gateway = self.gateway.or(settings.gateway);
         settings.gateway_content = self.gateway_content.or(settings.gateway_content);
+        settings.gateway_dht = given_or(&self.gateway_dht, &settings.gateway_dht);
+        settings.gateway_write = self.gateway_write.or(settings.gateway_write);
+        settings.gateway_proxy = self.gateway_proxy.or(settings.gateway_proxy);
         settings.http_host = given_or(&self.http_host, &settings.http_host);
         settings.metrics = self.metrics.or(settings.metrics);
         settings.mode = self.mode.unwrap_or(settings.mode);

@@ -118,7 +118,9 @@ impl Port {
 
     /// By default, other machines cannot make the gateway fetch and serve the content of strangers.
     fn content(&self, settings: &Settings) -> GatewayContent {
-        match (settings.gateway_content, self.address.ip().is_loopback()) {
+        // A gateway for web pages is usually public even on loopback, behind a reverse proxy.
+        let is_local = self.address.ip().is_loopback() && settings.gateway_dht.is_empty();
+        match (settings.gateway_content, is_local) {
             (Some(ContentSetting::All), _) | (None, true) => GatewayContent::All,
             (Some(ContentSetting::Pinned), _) | (None, false) => GatewayContent::Pinned,
         }

@@ -1,13 +1,17 @@
-//! `testnet --keep`: the first node serves commands, as a daemon does.
+//! `testnet --keep`: the first node serves commands, as a daemon does, and three nodes are gateways.
 
 use std::borrow::Cow;
+use std::io;
+use std::net::Ipv4Addr;
 use std::path::{self, Path, PathBuf};
 
 use kad_core::Key;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 
 use super::content::Content;
 use super::network::{self, Network};
-use crate::api::{Api, ApiOptions, serve};
+use crate::api::{Api, ApiOptions, Code, DhtGateway, GatewayContent, Hosts, serve};
 use crate::cli::config::Settings;
 use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
@@ -15,6 +19,12 @@ use crate::cli::failure::Failure;
 use crate::cli::output::eprint_line;
 use crate::cli::saved_settings::{Changes, SavedSettings};
 use crate::cli::signals::Signals;
+
+/// With three gateways, a page tolerates one faulty gateway.
+const GATEWAYS: usize = 3;
+
+/// The bytes that pages may write through each gateway.
+const WRITE_BUDGET: u64 = 50_000_000;
 
 /// Prints commands that use the network, and serves them until a signal arrives. `key` is the key
 /// of the content in the DHT.
@@ -40,6 +50,13 @@ pub(super) async fn serve_commands(
     };
     SavedSettings::save(node, &settings, &changes, None, &data);
 
+    let mut gateways = JoinSet::new();
+    let urls = start_gateways(network, &mut gateways)
+        .await
+        .map_err(|error| {
+            Failure::new(Code::Internal, format!("cannot start a gateway: {error}"))
+        })?;
+
     eprint_line("The network keeps running. Try these commands in another terminal:");
     print_commands(network, content, key, &data);
     eprint_line("");
@@ -47,6 +64,10 @@ pub(super) async fn serve_commands(
         "Other nodes join with --network {} --bootstrap {}",
         network::name(),
         network::address(node)
+    ));
+    eprint_line(&format!(
+        "Web pages use new Client({{ network: {:?}, gateways: {urls:?} }})",
+        network::name()
     ));
     eprint_line("Press Ctrl-C to stop the network.");
 
@@ -56,6 +77,22 @@ pub(super) async fn serve_commands(
         _ = signals.recv() => {}
     }
     Ok(())
+}
+
+/// Serves the DHT to pages of any origin, on loopback. Returns the URLs of the gateways.
+async fn start_gateways(network: &Network, tasks: &mut JoinSet<()>) -> io::Result<Vec<String>> {
+    let mut urls = Vec::new();
+    for node in network.nodes().iter().take(GATEWAYS) {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let address = listener.local_addr()?;
+        urls.push(format!("http://{address}"));
+
+        let dht = DhtGateway::new(["*"]).write_budget(WRITE_BUDGET);
+        let api = Api::new(node.clone(), ApiOptions::default().dht_gateway(dht));
+        let router = api.gateway_router(Hosts::new(address.ip(), []), GatewayContent::Pinned);
+        tasks.spawn(serve(listener, router));
+    }
+    Ok(urls)
 }
 
 fn print_commands(network: &Network, content: &Content, key: Key, data: &DataDirectory) {

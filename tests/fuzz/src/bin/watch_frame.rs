@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kad_fuzz::frames;
-use kad_net::wire::watch::{Changes, Filter, Watch};
+use kad_net::wire::watch::{Changes, Filter, KeyWatch, Watch};
 
 kad_fuzz::target!(seeds, check);
 
@@ -20,13 +20,21 @@ fn seeds() -> Vec<Vec<u8>> {
             depth: 3,
             records: vec![record.as_bytes().clone()],
         };
-        [watch.encode(), changes.encode()]
+        let with_keys = KeyWatch {
+            cursor: None,
+            keys: vec![(record.kind(), record.key())],
+        };
+        [watch.encode(), with_keys.encode(), changes.encode()]
     });
     exchanges.map(|frame| frame.unwrap().to_vec()).collect()
 }
 
 fn check(input: &[u8]) -> bool {
     let frame = Bytes::copy_from_slice(input);
+    if let Ok(watch) = KeyWatch::decode(&frame) {
+        assert!(Watch::decode(&frame).is_ok());
+        assert_eq!(KeyWatch::decode(&watch.encode().unwrap()), Ok(watch));
+    }
     match (Watch::decode(&frame), Changes::decode(&frame)) {
         (Ok(watch), _) => assert_eq!(Watch::decode(&watch.encode().unwrap()), Ok(watch)),
         (_, Ok(changes)) => assert_eq!(Changes::decode(&changes.encode().unwrap()), Ok(changes)),

@@ -182,8 +182,10 @@ async fn start_downloads(node: &AppNode, downloads: &mut Downloads) -> Result<Du
 
         // Wait for a free slot. Downloads can take a long time, so keep releasing leases meanwhile.
         while downloads.len() >= MAX_DOWNLOADS {
-            if timeout(RETRY_DELAY, downloads.join_next()).await.is_err() {
-                release_leases(node).await?;
+            match timeout(RETRY_DELAY, downloads.join_next()).await {
+                Ok(Some(Ok(Err(error)))) => log_failure(node, &error),
+                Ok(_) => {}
+                Err(_) => release_leases(node).await?,
             }
         }
 

@@ -279,7 +279,8 @@ impl Pins<'_> {
         self.add_again(past_pins.into_values().collect()).await?;
 
         // Describe the later pins now, before they are removed.
-        let (reader, rows) = (node.clone(), later_pins.clone());
+        let reader = node.clone();
+        let rows = later_pins.clone();
         let described = node.internals().read_meta(move |meta| {
             let describe = |(file, pin)| list::describe(meta, &reader, file, pin);
             rows.into_iter().map(describe).collect()

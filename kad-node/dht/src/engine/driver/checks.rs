@@ -2,6 +2,7 @@
 //! decides about records, and applications may need a lease.
 
 use kad_core::driver::{Approval, Check};
+use kad_core::limits::Source;
 use kad_core::record::Slot;
 use kad_core::{ErrorChain, Input, Record, StoreId, StoreReply};
 
@@ -12,14 +13,16 @@ impl Driver {
     pub(super) fn check(&self, id: StoreId, record: Record, purpose: Check) {
         let rpc = self.parts.rpc.clone();
         let reader = self.parts.reader.clone();
-        let origin = match purpose {
-            Check::Read => RecordOrigin::Local,
-            Check::Write | Check::Lease => RecordOrigin::Application,
+        let (origin, sender) = match purpose {
+            Check::Read => (RecordOrigin::Local, Source::UNKNOWN),
+            Check::Write | Check::Lease => (RecordOrigin::Application, Source::UNKNOWN),
+            Check::Client(client) => (RecordOrigin::Client, client),
         };
 
         self.reply_later(id, async move {
             let slot = record.slot();
-            let approval = match rpc.policy.decide(&record, origin).await {
+            let decision = rpc.policy.decide_within_quota(&record, origin, sender);
+            let approval = match decision.await {
                 Decision::Refuse(refusal) => Approval::Refused(refusal.to_string()),
                 Decision::Later => Approval::Postponed,
                 Decision::Accept if purpose == Check::Lease && reader.may_hold(slot.key) => {

@@ -140,7 +140,8 @@ impl Refresher {
     async fn refresh(&mut self) -> Result<(), NodeError> {
         self.revalidate().await;
         let node = self.node.clone();
-        let _turn = node.inner.subscriptions.refreshes.acquire().await;
+        let client = self.view.borrow().client.unwrap_or(Source::UNKNOWN);
+        let _permit = node.inner.subscriptions.refreshes.acquire(client).await;
         let (local, closest) = tokio::join!(
             Subscription::start(&node, node.local(), &self.view),
             node.closest_holders(self.key)
@@ -286,7 +287,9 @@ impl Refresher {
 /// refresh does. Failures are left to the refresh.
 async fn read_first(node: Node, view: watch::Sender<View>) {
     let is_new = |view: &View| view.read.is_none() && view.failures == 0;
-    if !is_new(&view.borrow()) {
+    // The client of a gateway makes this read itself, within its own limits.
+    let is_for_client = view.borrow().client.is_some();
+    if is_for_client || !is_new(&view.borrow()) {
         return;
     }
 

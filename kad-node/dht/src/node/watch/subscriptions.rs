@@ -14,11 +14,12 @@ use kad_net::Transport as _;
 use kad_net::quic::{NodeAddress, QuicLimits};
 use kad_net::wire::watch::{Changes, Filter, MAX_FILTERS, MAX_WAIT, Watch};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::View;
 use crate::engine::watchers::ChangeFeed;
+use crate::fair_queue::FairQueue;
 use crate::tasks::TaskGuard;
 use crate::{Decision, Node, RecordOrigin};
 
@@ -38,7 +39,7 @@ const MAX_USELESS_ANSWERS: usize = 8;
 /// The state that the watches of one node share.
 pub(crate) struct Subscriptions {
     pub(super) feed: ChangeFeed,
-    pub(super) refreshes: Semaphore,
+    pub(super) refreshes: FairQueue,
     /// When a watch may warn again that it has to poll.
     pub(super) next_warning: Mutex<Instant>,
     sessions: Mutex<HashMap<NodeId, Weak<Session>>>,
@@ -73,7 +74,7 @@ impl Subscriptions {
     pub(crate) fn new(feed: ChangeFeed, limits: &QuicLimits) -> Self {
         Self {
             feed,
-            refreshes: Semaphore::new(MAX_REFRESHES),
+            refreshes: FairQueue::new(MAX_REFRESHES),
             next_warning: Mutex::new(Instant::now()),
             sessions: Mutex::default(),
             limits: limits.clone(),

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use kad_core::limits::Source;
 use kad_core::outcome::{Found, QueryStats};
 use kad_core::record::precedence;
 use kad_core::{Key, Kind, NodeId, Record, Subkey, UnixTime};
@@ -23,9 +24,14 @@ const MAX_SUBKEYS: usize = 4 * MAX_PER_HOLDER;
 /// Bytes of the records in a view: 32 MiB, twice what a read collects.
 const MAX_BYTES: usize = 32 << 20;
 
+/// Bytes of the records in a view for the clients of a gateway: 256 KiB.
+const MAX_CLIENT_BYTES: usize = 256 << 10;
+
 pub(super) struct View {
     pub(super) key: Key,
     pub(super) kind: Kind,
+    /// The client of a gateway that has started the watch; `None` for the application.
+    pub(super) client: Option<Source>,
     /// By subkey, with the holder that has added the subkey; `None` for a read.
     records: BTreeMap<Subkey, (Record, Option<NodeId>)>,
     bytes: usize,
@@ -47,6 +53,7 @@ impl View {
         Self {
             key,
             kind,
+            client: None,
             records: BTreeMap::new(),
             bytes: 0,
             revision: 0,
@@ -55,6 +62,15 @@ impl View {
             failure: None,
             failures: 0,
             has_warned: false,
+        }
+    }
+
+    pub(super) fn for_client(key: Key, kind: Kind, client: Source) -> Self {
+        Self {
+            client: Some(client),
+            // The client learns that its list is incomplete, and must not fill the log.
+            has_warned: true,
+            ..Self::new(key, kind)
         }
     }
 
@@ -128,15 +144,16 @@ impl View {
     }
 
     fn has_space(&self, record: &Record, holder: Option<NodeId>) -> bool {
+        let max_bytes = self.client.map_or(MAX_BYTES, |_| MAX_CLIENT_BYTES);
         let bytes = self.bytes + record.as_bytes().len();
         if let Some((held, _)) = self.records.get(&record.subkey()) {
-            return bytes - held.as_bytes().len() <= MAX_BYTES;
+            return bytes - held.as_bytes().len() <= max_bytes;
         }
         let added = self
             .records
             .values()
             .filter(|(_, added_by)| *added_by == holder);
-        bytes <= MAX_BYTES
+        bytes <= max_bytes
             && self.records.len() < MAX_SUBKEYS
             && (holder.is_none() || added.count() < MAX_PER_HOLDER)
     }

@@ -1,0 +1,15 @@
+// The status line at the bottom of both pages.
+
+const notice = document.querySelector("#notice");
+
+/** `kind` is "info", "success" or "error". */
+export function showNotice(text, kind = "info") {
+  notice.textContent = text;
+  notice.className = kind;
+}
+
+export function showError(error) {
+  // The errors of viem have a short message, and a KadError may have a hint.
+  const message = error.shortMessage ?? error.message;
+  showNotice(error.hint ? `${message} (${error.hint})` : message, "error");
+}

@@ -1,0 +1,86 @@
+/** The operations on the records of an application's type. */
+
+import { toInteger, type Data } from "../bytes.js";
+import { KadError } from "../error.js";
+import { chosenKey } from "../hash.js";
+import { checkOptions } from "../options.js";
+import type { Target } from "../quorum/answer.js";
+import type { Context } from "../quorum/context.js";
+import { readList } from "../quorum/read.js";
+import { write } from "../quorum/write.js";
+import { buildTyped, checkName, checkValue } from "../record/build.js";
+import { MAX_TYPE_ID, MIN_TYPE_ID, type KadRecord } from "../record/layout.js";
+import type { RecordType } from "../record/type.js";
+import {
+  toValue,
+  type ListChange,
+  type Listing,
+  type Options,
+  type Stored,
+  type Value,
+  type Watch,
+} from "../results.js";
+import { toDate } from "../time.js";
+import { reportLists } from "../watch/events.js";
+import type { Watches } from "../watch/watches.js";
+
+/** A typed record that has passed its check. */
+export interface Entry extends Value {
+  /** The 32 bytes that the check has returned. */
+  subkey: Uint8Array<ArrayBuffer>;
+  version: bigint;
+  expires: Date;
+}
+
+/** The records of one {@link RecordType}. The gateways and the holders must have the type too. */
+export class TypedRecords {
+  readonly #context: Context;
+  readonly #watches: Watches;
+  readonly #type: RecordType;
+
+  constructor(context: Context, watches: Watches, type: RecordType) {
+    toInteger(type.id, "the id of a record type", BigInt(MIN_TYPE_ID), BigInt(MAX_TYPE_ID));
+    if (typeof type.check !== "function") {
+      throw new KadError("invalid_request", "a record type needs the function `check`");
+    }
+
+    this.#context = context;
+    this.#watches = watches;
+    this.#type = type;
+  }
+
+  /** Writes up to 128 KiB. The check determines the subkey, the version and the expiry. */
+  async put(key: Data, value: Data, options: Options = {}): Promise<Stored> {
+    checkOptions(options);
+    const { network } = this.#context;
+    const name = checkName(this.#type.id, key);
+    const bytes = checkValue(this.#type.id, value, network);
+
+    const build = (now: bigint) => buildTyped(this.#type, name, bytes, network, now);
+    return write(this.#context, { target: this.#target(name), build }, options);
+  }
+
+  /** Lists the newest valid record of each subkey. */
+  async get(key: Data, options: Options = {}): Promise<Listing<Entry>> {
+    return readList(this.#context, this.#target(key), toEntry, options);
+  }
+
+  /** Reports the list, and again whenever a record appears, changes or expires. */
+  watch(key: Data, options: Options = {}): Watch<ListChange<Entry>> {
+    return this.#watches.open(this.#target(key), reportLists(toEntry), options);
+  }
+
+  #target(key: Data): Target {
+    const type = this.#type;
+    return { kind: type.id, key: chosenKey(checkName(type.id, key)), type };
+  }
+}
+
+function toEntry(record: KadRecord): Entry {
+  return {
+    ...toValue(record.value),
+    subkey: record.subkey.slice(),
+    version: record.version,
+    expires: toDate(record.expiry),
+  };
+}

@@ -1,0 +1,119 @@
+/**
+ * Reads through all gateways. While a minority is faulty, any majority includes an honest gateway
+ * that has read from a quorum of holders, so the greatest verified record is current.
+ */
+
+import type { KadError } from "../error.js";
+import { checkOptions } from "../options.js";
+import { hasSubkeys, isLive, Kind, type KadRecord } from "../record/layout.js";
+import { RecordSet } from "../record/precedence.js";
+import type { Listing, Options } from "../results.js";
+import { CLOCK_TOLERANCE, unixNow } from "../time.js";
+import { fetchAnswer, type Answer, type Target } from "./answer.js";
+import { checkOffset } from "./clock.js";
+import type { Context } from "./context.js";
+import { gather, summarize, type Deadline, type Progress, type Tally } from "./gather.js";
+
+export interface Found {
+  /** The winner of each subkey, including tombstones and ended pairs. */
+  records: KadRecord[];
+  /** The records that have a value. */
+  live: KadRecord[];
+  isComplete: boolean;
+  /** Why the read is unconfirmed; absent if it is confirmed. */
+  error?: KadError;
+}
+
+/** Converts a record to the form in which the application gets it. */
+export type Convert<T> = (record: KadRecord, confirmed: boolean) => T;
+
+/** Reads a key with one record. `null` is always confirmed. */
+export async function readOne<T>(
+  context: Context,
+  target: Target,
+  convert: Convert<T>,
+  options: Options,
+): Promise<T | null> {
+  const { items } = await readList(context, target, convert, options);
+  return items[0] ?? null;
+}
+
+/** Reads a key with subkeys. An empty list is always confirmed. */
+export async function readList<T>(
+  context: Context,
+  target: Target,
+  convert: Convert<T>,
+  options: Options,
+): Promise<Listing<T>> {
+  checkOptions(options);
+  const found = await read(context, target, context.deadline(options));
+  const confirmed = !found.error;
+  const items = found.live.map((record) => convert(record, confirmed));
+  return { items, complete: found.isComplete, confirmed };
+}
+
+/** Fails if the read is unconfirmed and has found no value. */
+export async function read(context: Context, target: Target, deadline: Deadline): Promise<Found> {
+  const { majority } = context;
+  const { answers, failures } = await gather<Answer>(context.gateways, deadline, {
+    ask: (exchange) => fetchAnswer(exchange, target, context.network),
+    judge: (tally) => judge(tally, target, majority),
+  });
+
+  const winners = new RecordSet();
+  for (const { gateway, records, error } of answers) {
+    records.forEach((record) => winners.add(record));
+    if (error) {
+      failures.unshift({ gateway, error });
+    }
+  }
+  const now = unixNow();
+  const records = winners.sorted();
+  const live = records.filter((record) => isLive(record, now));
+
+  const { confirmed, complete } = countVotes(answers);
+  if (confirmed < majority) {
+    const error = summarize(failures);
+    if (live.length === 0) {
+      throw error;
+    }
+    return { records, live, isComplete: false, error };
+  }
+
+  // Gateways also return ended pairs, so only their clocks can show that a pair is still live.
+  const ended = records.find((record) => !record.isTombstone && record.end <= now);
+  if (ended) {
+    const offset = await context.clock.offset(deadline);
+    if (isLive(ended, now - offset)) {
+      checkOffset(offset, CLOCK_TOLERANCE);
+    }
+  }
+
+  // The check of a type may have refused records because of the time that it was given.
+  if (answers.filter((answer) => answer.hasInvalidRecords).length >= majority) {
+    checkOffset(await context.clock.offset(deadline), CLOCK_TOLERANCE);
+  }
+  return { records, live, isComplete: complete >= majority };
+}
+
+function judge({ answers, pending }: Tally<Answer>, target: Target, majority: number): Progress {
+  // The hash proves an immutable value, and there is no newer version.
+  if (target.kind === Kind.immutable && answers.some((answer) => answer.records.length > 0)) {
+    return "decided";
+  }
+
+  const { confirmed, complete } = countVotes(answers);
+  if (confirmed < majority) {
+    return confirmed + pending >= majority ? "open" : "closing";
+  }
+
+  // One gateway must not be able to mark a list as incomplete.
+  const mayBecomeComplete = complete < majority && complete + pending >= majority;
+  return hasSubkeys(target.kind) && mayBecomeComplete ? "closing" : "decided";
+}
+
+function countVotes(answers: Answer[]): { confirmed: number; complete: number } {
+  const confirmed = answers.filter((answer) => !answer.error);
+  const complete = confirmed.filter((answer) => answer.isComplete);
+  return { confirmed: confirmed.length, complete: complete.length };
+}

@@ -1,0 +1,68 @@
+/** The options and results that all kinds of record share. */
+
+import type { KadError } from "./error.js";
+
+/** The options of every operation. */
+export interface Options {
+  /** Cancels the operation, which rejects with the signal's reason. A watch ends without an error. */
+  signal?: AbortSignal;
+}
+
+/** The options of a write. */
+export interface PutOptions extends Options {
+  /**
+   * Seconds until the value expires. Default: the maximum TTL for pairs, and otherwise 24 hours.
+   *
+   * A signed record never expires before its predecessor. After a delete, it lasts as long as the
+   * tombstone (the maximum TTL), whatever `ttl` says. For presence, announce a provider instead.
+   */
+  ttl?: number;
+}
+
+/** A successful write. */
+export interface Stored {
+  /** The key in the DHT, in hexadecimal. */
+  key: string;
+  /** The version that was written; 0 for an immutable value. */
+  version: bigint;
+  /** When the value expires. Nothing republishes it. */
+  expires: Date;
+  /** The number of gateways that had acknowledged the write when it returned. */
+  gateways: number;
+}
+
+/** The verified value of a record. */
+export interface Value {
+  value: Uint8Array<ArrayBuffer>;
+  /** Decodes the value as UTF-8. */
+  text(): string;
+}
+
+/** The records under a key with subkeys. */
+export interface Listing<T> {
+  /** The live records, in the order of their subkeys. */
+  items: T[];
+  /** Whether a majority of the gateways know of no further record. */
+  complete: boolean;
+  /** Whether a majority of the gateways have each reached a read quorum. */
+  confirmed: boolean;
+}
+
+/** An event of a watched pair or signed record. The watch continues after an error. */
+export type Change<T> =
+  | { type: "written"; record: T }
+  | { type: "deleted" | "expired"; version: bigint }
+  | { type: "error"; error: KadError }
+  | { type: "recovered" };
+
+/** An event of a watched list. After an error, the next successful read yields the list again. */
+export type ListChange<T> = ({ type: "list" } & Listing<T>) | { type: "error"; error: KadError };
+
+/** A stream of events. It starts at the first `next()`, and ends with `return()` or its signal. */
+export type Watch<T> = AsyncGenerator<T, void, undefined>;
+
+/** Copies the bytes, so that the application cannot change a record that a watch still holds. */
+export function toValue(bytes: Uint8Array): Value {
+  const value = bytes.slice();
+  return { value, text: () => new TextDecoder().decode(value) };
+}

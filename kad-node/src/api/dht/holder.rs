@@ -1,0 +1,315 @@
+//! Answers the frames of clients by reading, writing and watching in the network.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use kad_core::limits::Source;
+use kad_core::protocol::{
+    Coverage, FindValue, Found, Rejection, Request, Response, Space, StoreEntry, Want,
+};
+use kad_core::quorum::Reason;
+use kad_core::record::{Content, MAX_CLOCK_SKEW};
+use kad_core::{ErrorChain, Kind, RecordError, UnixTime, Verdict};
+use kad_net::wire::watch::{KeyWatch, Watch};
+use kad_net::wire::{Codec, EncodeError, MAX_FRAME};
+use parking_lot::Mutex;
+
+use super::budget::Budget;
+use super::limits::{Permit, Permits, Rates};
+use super::watches::{Watches, page_length};
+use crate::api::extract::small_body;
+use crate::api::server::connection_limit;
+use crate::api::types::{Code, Problem};
+use crate::unstable::{Internals, gateway};
+use crate::{Node, NodeError};
+
+/// The tokens for starting a watch, which takes a lookup and a read.
+const TOKENS_PER_WATCH: usize = 2;
+
+/// The state that all clients of a gateway share.
+pub(in crate::api) struct Holder {
+    node: Node,
+    codec: Codec,
+    rates: Rates,
+    requests: Permits,
+    /// A read of a list collects up to 16 MiB, so it needs one of these permits too.
+    list_reads: Permits,
+    /// A WATCH exchanges its permit for one of these, as waiting costs only a connection.
+    waits: Permits,
+    budget: Mutex<Budget>,
+    watches: Watches,
+}
+
+impl Holder {
+    pub(in crate::api) fn new(node: &Node, write_budget: u64) -> Self {
+        // Leave half of the queries to the node's own users.
+        let queries = Internals::of(node).config().max_queries.div_ceil(2);
+        Self {
+            node: node.clone(),
+            codec: Codec::new(node.rules().clone(), node.diagnostics().scope()),
+            rates: Rates::new(),
+            requests: Permits::new("requests", queries, 32),
+            list_reads: Permits::new("reads of lists", 32, 8),
+            waits: Permits::new("watch requests", connection_limit() / 2, 64),
+            budget: Mutex::new(Budget::new(write_budget)),
+            watches: Watches::new(node),
+        }
+    }
+
+    pub(in crate::api) fn budget_used(&self) -> u64 {
+        self.budget.lock().used()
+    }
+
+    pub(in crate::api) fn watched_keys(&self) -> usize {
+        self.watches.len()
+    }
+
+    /// Reads a frame, and returns its response with the permit to hold until that is sent.
+    pub(super) async fn answer(
+        &self,
+        address: SocketAddr,
+        body: Body,
+    ) -> Result<(Bytes, Permit), Problem> {
+        let client = Source::of_client(address.ip());
+        let mut permit = self.requests.acquire(client)?;
+        self.rates.admit(client)?;
+        let frame = small_body(body, MAX_FRAME).await?;
+        self.rates.charge_bytes(client, frame.len());
+
+        let response = if Watch::is_kind_of(&frame) {
+            permit = self.waits.acquire(client)?;
+            self.watch(client, &frame).await?
+        } else {
+            self.encode(&self.respond(address, client, frame).await?)?
+        };
+        Ok((response, permit))
+    }
+
+    async fn respond(
+        &self,
+        address: SocketAddr,
+        client: Source,
+        frame: Bytes,
+    ) -> Result<Response<SocketAddr>, Problem> {
+        let is_writable = self.budget.lock().capacity > 0;
+        let now = self.node.now();
+        let decoded = if !Codec::is_store(&frame) {
+            self.codec.decode_request(now, frame)
+        } else if is_writable {
+            // Decoding verifies the records, which is slow. It is charged in advance, because the
+            // frame may be malformed after its last record, or the client may disconnect.
+            self.rates
+                .charge(client, Codec::store_length(&frame).saturating_sub(1));
+            let codec = self.codec.clone();
+            let environment = Internals::of(&self.node).environment();
+            environment
+                .blocking(move || codec.decode_request(now, frame))
+                .await?
+        } else {
+            return Err(Problem::new(Code::Forbidden, "the gateway is read-only")
+                .with_hint("start the gateway with --gateway-write SIZE"));
+        };
+
+        Ok(match decoded.map(|incoming| incoming.request) {
+            Ok(Request::Ping) => Response::Pong {
+                unix: now,
+                observed: address,
+                version: None,
+                network_kind: self.node.diagnostics().network_kind(),
+                stores: is_writable,
+            },
+            Ok(Request::FindNode { .. }) => Response::Nodes {
+                closer: Vec::new(),
+                peer_record: None,
+                stores: is_writable,
+            },
+            Ok(Request::Space) => Response::Space(Space {
+                free: self.budget.lock().available(client),
+                storing_nodes: 1,
+            }),
+            Ok(Request::FindValue(find)) if find.want == Want::Record => {
+                self.find(client, find).await?
+            }
+            Ok(Request::Store { entries, .. }) if entries.is_empty() => {
+                Response::Rejected(Rejection::Malformed)
+            }
+            Ok(Request::Store { entries, .. }) => {
+                // The request has one permit, so it writes one record at a time.
+                let mut verdicts = Vec::new();
+                for entry in entries {
+                    verdicts.push(self.store(client, entry).await);
+                }
+                Response::Stored {
+                    verdicts,
+                    closer: Vec::new(),
+                }
+            }
+            Ok(_) => Response::Rejected(Rejection::Unsupported),
+            Err(error) => Response::Rejected(error.rejection()),
+        })
+    }
+
+    /// Reads a key from a quorum, and returns the requested page of its records.
+    async fn find(&self, client: Source, find: FindValue) -> Result<Response<SocketAddr>, Problem> {
+        self.check_kind(find.kind)?;
+        let _permit = if find.kind.has_subkeys() {
+            Some(self.list_reads.acquire(client)?)
+        } else {
+            None
+        };
+
+        let list = gateway::get(&self.node, find.key, find.kind).await?;
+        let mut records = list.items;
+        let bytes = records.iter().map(|record| record.as_bytes().len()).sum();
+        self.rates.charge_bytes(client, bytes);
+
+        if find.kind.has_subkeys() {
+            records.retain(|record| find.after.is_none_or(|after| record.subkey() > after));
+        } else if find.kind != Kind::Immutable {
+            records.retain(|record| record.version() >= find.min_version);
+        }
+        let coverage = match (list.is_confirmed, list.is_complete) {
+            (true, true) => Coverage::Full,
+            (true, false) => Coverage::Partial,
+            (false, _) if records.is_empty() => {
+                return Err(Problem::new(
+                    Code::QuorumNotMet,
+                    "the read is not confirmed",
+                ));
+            }
+            (false, _) => Coverage::Joining,
+        };
+
+        let rest = records.split_off(page_length(records.iter()));
+        let last = records.last().map(|record| record.subkey());
+        Ok(Response::Values {
+            found: records.into_iter().map(Found::Record).collect(),
+            next: last.filter(|_| !rest.is_empty()),
+            coverage,
+            closer: Vec::new(),
+        })
+    }
+
+    /// Writes a record, and returns one verdict for the whole network.
+    async fn store(&self, client: Source, entry: StoreEntry) -> Verdict {
+        let record = match entry.record {
+            Ok(record) => record,
+            Err(reason) => return Verdict::Refused(reason),
+        };
+        let kind = record.kind();
+        let may_follow = |expected| kind == Kind::Signed && expected < record.version();
+        if !entry.expected.is_none_or(may_follow) {
+            return Verdict::Refused(RecordError::Malformed);
+        }
+        // Members keep their shared set for good, and only members may add to it.
+        if record.content() == Content::SHARED {
+            return Verdict::Refused(RecordError::Denied);
+        }
+
+        let size = record.as_bytes().len();
+        let ttl = self.time_until(record.expiry());
+        let Some(charge) = self.budget.lock().charge(client, size, ttl) else {
+            return Verdict::Full;
+        };
+        let Err(error) = gateway::put(&self.node, record, entry.expected, client).await else {
+            return Verdict::Stored;
+        };
+
+        // The error of an immutable value does not say whether it was sent.
+        let may_spread = kind == Kind::Immutable || matches!(error, NodeError::Unconfirmed(_));
+        if !may_spread {
+            self.budget.lock().refund(charge);
+        }
+        tracing::debug!(error = %ErrorChain(&error), "a write of a gateway's client has failed");
+        verdict_of(&error, entry.expected.is_some())
+    }
+
+    async fn watch(&self, client: Source, frame: &Bytes) -> Result<Bytes, Problem> {
+        let mut request = match KeyWatch::decode(frame) {
+            Ok(request) if request.keys.is_empty() => {
+                return self.encode(&Response::Rejected(Rejection::Malformed));
+            }
+            Ok(request) => request,
+            Err(error) => return self.encode(&Response::Rejected(error.rejection())),
+        };
+        request.keys.sort_unstable();
+        request.keys.dedup();
+        for &(kind, _) in &request.keys {
+            if kind == Kind::Immutable {
+                return Err(Problem::invalid("an immutable value cannot be watched"));
+            }
+            self.check_kind(kind)?;
+        }
+
+        let started = self.watches.subscribe(&self.node, &request.keys, client)?;
+        self.rates.charge(client, started * TOKENS_PER_WATCH);
+
+        let changes = self.watches.changes(&request).await;
+        let response = changes.encode().map_err(unencodable)?;
+        self.rates.charge_bytes(client, response.len());
+        Ok(response)
+    }
+
+    fn check_kind(&self, kind: Kind) -> Result<(), Problem> {
+        if self.node.rules().types.contains(kind) {
+            return Ok(());
+        }
+        let detail = format!(
+            "the gateway has no record type with the id {}",
+            kind.to_u8()
+        );
+        Err(Problem::invalid(detail)
+            .with_hint("run the gateway with a custom daemon that has this type"))
+    }
+
+    /// The time until an expiry, up to the longest that a client's record can last.
+    fn time_until(&self, expiry: UnixTime) -> Duration {
+        let remaining = Duration::from_secs(expiry.secs_since(self.node.now()));
+        remaining.min(self.node.rules().max_ttl + MAX_CLOCK_SKEW)
+    }
+
+    fn encode(&self, response: &Response<SocketAddr>) -> Result<Bytes, Problem> {
+        self.codec
+            .encode_response(self.node.now(), response)
+            .map_err(unencodable)
+    }
+}
+
+fn unencodable(error: EncodeError) -> Problem {
+    Problem::new(
+        Code::Internal,
+        format!("the response cannot be encoded: {error}"),
+    )
+}
+
+/// The verdict that a single holder would give for the cause of a failed write.
+fn verdict_of(error: &NodeError, is_swap: bool) -> Verdict {
+    match error.reason() {
+        NodeError::Conflict { current } if is_swap => Verdict::Conflict {
+            current: current.unwrap_or(0),
+        },
+        NodeError::Conflict { current } => Verdict::Stale {
+            current: current.unwrap_or(0),
+        },
+        NodeError::RateLimited => Verdict::RateLimited,
+        NodeError::StoreFull => Verdict::Full,
+        NodeError::Record(reason) => Verdict::Refused(*reason),
+        NodeError::TtlTooShort { .. } => Verdict::Refused(RecordError::BadTtl),
+        NodeError::Denied(_) => Verdict::Refused(RecordError::Denied),
+        NodeError::Undecided => Verdict::Refused(RecordError::Postponed),
+        NodeError::QuorumNotMet { shortfall, .. } => {
+            match shortfall.cause.map(|cause| cause.reason) {
+                Some(Reason::Full) => Verdict::Full,
+                Some(Reason::KeyFull) => Verdict::KeyFull,
+                Some(Reason::Denied) => Verdict::Refused(RecordError::Denied),
+                Some(Reason::Postponed) => Verdict::Refused(RecordError::Postponed),
+                Some(Reason::TtlTooLong) => Verdict::Refused(RecordError::BadTtl),
+                Some(Reason::UnknownKind) => Verdict::Refused(RecordError::UnknownKind),
+                _ => Verdict::Failed,
+            }
+        }
+        _ => Verdict::Failed,
+    }
+}
