@@ -231,8 +231,9 @@ impl Api {
     /// in a sandbox. Also `/dht`, if the options have a [`DhtGateway`].
     pub fn gateway_router(&self, hosts: Hosts, content: GatewayContent) -> Router {
         // `/dht` checks the origin instead of the host, which also defeats DNS rebinding.
-        let files =
-            gateway::routes(content).route_layer(from_fn_with_state(hosts, access::check_host));
+        let files = gateway::routes(content)
+            .route_layer(from_fn_with_state(self.clone(), dht::limit_downloads))
+            .route_layer(from_fn_with_state(hosts, access::check_host));
         self.finish(files.merge(dht::routes()))
     }
 

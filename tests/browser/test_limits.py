@@ -2,9 +2,11 @@
 
 import json
 import os
+import socket
 import sys
 import time
 from collections import Counter
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -119,6 +121,28 @@ def test_an_announcement_to_a_full_topic_is_an_error(network: GatewayNetwork, pa
     assert announced <= {item["id"] for item in page.evaluate("dht.providers.get(topicKey('workers'))")["items"]}
     gateway.kill()
     assert announced <= {found["id"] for found in network.nodes[0].get("/v1/providers/workers?limit=200")["providers"]}
+
+
+@pytest.mark.long
+def test_unread_downloads_of_one_subnet_do_not_fill_the_port(
+    network: GatewayNetwork, page: Page, tmp_path: Path
+) -> None:
+    gateway = network.gateway()
+    file = tmp_path / "large"
+    file.write_bytes(os.urandom(8_000_000))
+    key = gateway.command("file", "put", file)["key"]
+    host, port = gateway.gateway.split(":")
+
+    with ExitStack() as connections:
+        with machine_without_udp(network.lab, "downloader").entered():
+            for _ in range(200):
+                connection = connections.enter_context(socket.create_connection((host, int(port))))
+                connection.sendall(f"GET /files/{key} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+        connection.settimeout(SECONDS)
+        assert connection.recv(12) == b"HTTP/1.1 429"
+
+        connect(page, [gateway])
+        assert page.evaluate(PUT) == "ok"
 
 
 # The attacks of one subnet share its limits, so all attacks together would mostly block each other.

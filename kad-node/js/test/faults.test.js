@@ -5,6 +5,9 @@ import { test } from "node:test";
 import { sleep } from "../dist/async.js";
 import { MAX_U64, toBigEndian } from "../dist/bytes.js";
 import { Keypair, topicKey } from "../dist/index.js";
+import { resolveNetwork } from "../dist/network.js";
+import { buildSigned } from "../dist/record/build.js";
+import { unixNow } from "../dist/time.js";
 import {
   FakeNetwork,
   FIND_VALUE,
@@ -123,4 +126,16 @@ test("a deadline reports its cause, and a signal its reason", async (t) => {
     name: "TimeoutError",
   });
   await until(() => network.gateways.every(({ inFlight }) => inFlight === 0));
+});
+
+test("the successor of the greatest valid version of a pair is not from the future", async (t) => {
+  const network = new FakeNetwork(t);
+  const dht = network.client();
+  await dht.put("city", "Paris");
+  const limit = () => (unixNow() + 601n) * 1_000_000n - 1n;
+  const hostile = { ...network.log[0], version: limit() };
+  network.log.push(await buildSigned(hostile, await Keypair.generate(), resolveNetwork()));
+
+  const { version } = await dht.put("city", "Rome");
+  assert.ok(hostile.version < version && version <= limit());
 });

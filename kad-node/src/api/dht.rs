@@ -8,12 +8,14 @@
 //! |---|---|
 //! | this file | HTTP: origins, the token, and the address of a client |
 //! | `holder.rs` | the answer to each frame |
+//! | `lists.rs` | reads that take several pages |
 //! | `watches.rs` | the watches that all clients share |
 //! | `limits.rs`, `budget.rs` | each subnet's quota of requests, and of written bytes |
 
 mod budget;
 mod holder;
 mod limits;
+mod lists;
 #[cfg(test)]
 mod tests;
 mod watches;
@@ -23,16 +25,17 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_MAX_AGE, ORIGIN,
     X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderMap, StatusCode};
-use axum::middleware::map_response;
+use axum::middleware::{Next, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
+use kad_core::limits::Source;
 use serde::Deserialize;
 use tokio::time::sleep;
 
@@ -112,12 +115,12 @@ impl DhtGateway {
         }
 
         let (detail, hint) = match origin {
-            Some(_) => (
-                "the gateway does not allow this origin",
+            Some(origin) => (
+                format!("the gateway does not allow the origin {origin:.200}"),
                 "start the gateway with --gateway-dht ORIGIN",
             ),
             None => (
-                "the request has no Origin header",
+                "the request has no Origin header".to_owned(),
                 "send an allowed origin; in Node.js, set the option 'origin'",
             ),
         };
@@ -225,6 +228,26 @@ async fn respond(
         _permit: permit,
         _timeout: timeout,
     }))
+}
+
+/// Keeps one subnet from taking the connections of `/dht` with downloads that wait for their turn.
+pub(super) async fn limit_downloads(
+    State(api): State<Api>,
+    connection: Connection,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let Some(access) = &api.shared.options.dht_gateway else {
+        return Ok(next.run(request).await);
+    };
+
+    let client = access.client(&connection, request.headers())?;
+    let _permit = api
+        .shared
+        .holder
+        .downloads
+        .acquire(Source::of_client(client.ip()))?;
+    Ok(next.run(request).await)
 }
 
 /// Answers the request that a browser sends before it sends a token.

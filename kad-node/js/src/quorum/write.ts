@@ -50,6 +50,10 @@ async function writeLocked(context: Context, plan: Write, deadline: Deadline): P
 
   let previous = await readPrevious(context, plan, deadline);
   for (let outbids = 0; ; outbids++) {
+    if (previous && isAtVersionLimit(previous, offset)) {
+      await sleep(1000 * Number(OFFSET_PRECISION), deadline.signal);
+    }
+
     const now = unixNow();
     const record = await plan.build(now, previous);
     // Holders would accept a pair that has already ended by their clocks, but no reader would get it.
@@ -84,6 +88,15 @@ async function writeLocked(context: Context, plan: Write, deadline: Deadline): P
     previous = winner;
     await sleep(pause, deadline.signal);
   }
+}
+
+/**
+ * Whether holders may refuse the successor of a pair as from the future. A hostile writer can take
+ * the greatest valid version, and the limit then has to advance first.
+ */
+function isAtVersionLimit({ kind, version }: KadRecord, offset: bigint): boolean {
+  const ahead = version / 1_000_000n - (unixNow() - offset);
+  return kind === Kind.pair && ahead > MAX_CLOCK_SKEW - OFFSET_PRECISION;
 }
 
 /** Reads the version that a pair or a signed record must outbid and outlive. */

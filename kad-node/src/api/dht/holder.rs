@@ -1,6 +1,7 @@
 //! Answers the frames of clients by reading, writing and watching in the network.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -18,7 +19,8 @@ use parking_lot::Mutex;
 
 use super::budget::Budget;
 use super::limits::{Permit, Permits, Rates};
-use super::watches::{Watches, page_length};
+use super::lists::Lists;
+use super::watches::Watches;
 use crate::api::extract::small_body;
 use crate::api::server::connection_limit;
 use crate::api::types::{Code, Problem};
@@ -32,13 +34,14 @@ const TOKENS_PER_WATCH: usize = 2;
 pub(in crate::api) struct Holder {
     node: Node,
     codec: Codec,
-    rates: Rates,
+    rates: Arc<Rates>,
     requests: Permits,
-    /// A read of a list collects up to 16 MiB, so it needs one of these permits too.
-    list_reads: Permits,
+    /// Requests for files that wait on the same port, and so occupy its connections.
+    pub(super) downloads: Permits,
     /// A WATCH exchanges its permit for one of these, as waiting costs only a connection.
     waits: Permits,
     budget: Mutex<Budget>,
+    lists: Lists,
     watches: Watches,
 }
 
@@ -49,11 +52,12 @@ impl Holder {
         Self {
             node: node.clone(),
             codec: Codec::new(node.rules().clone(), node.diagnostics().scope()),
-            rates: Rates::new(),
+            rates: Arc::new(Rates::new()),
             requests: Permits::new("requests", queries, 32),
-            list_reads: Permits::new("reads of lists", 32, 8),
+            downloads: Permits::new("downloads", connection_limit() / 4, 64),
             waits: Permits::new("watch requests", connection_limit() / 2, 64),
             budget: Mutex::new(Budget::new(write_budget)),
+            lists: Lists::new(),
             watches: Watches::new(node),
         }
     }
@@ -154,22 +158,21 @@ impl Holder {
     /// Reads a key from a quorum, and returns the requested page of its records.
     async fn find(&self, client: Source, find: FindValue) -> Result<Response<SocketAddr>, Problem> {
         self.check_kind(find.kind)?;
-        let _permit = if find.kind.has_subkeys() {
-            Some(self.list_reads.acquire(client)?)
+        let (list, next) = if find.kind.has_subkeys() {
+            self.lists
+                .page(&self.node, &self.rates, client, find)
+                .await?
         } else {
-            None
+            let mut list = gateway::get(&self.node, find.key, find.kind).await?;
+            self.rates.charge_records(client, &list.items);
+            if find.kind != Kind::Immutable {
+                list.items
+                    .retain(|record| record.version() >= find.min_version);
+            }
+            (list, None)
         };
 
-        let list = gateway::get(&self.node, find.key, find.kind).await?;
-        let mut records = list.items;
-        let bytes = records.iter().map(|record| record.as_bytes().len()).sum();
-        self.rates.charge_bytes(client, bytes);
-
-        if find.kind.has_subkeys() {
-            records.retain(|record| find.after.is_none_or(|after| record.subkey() > after));
-        } else if find.kind != Kind::Immutable {
-            records.retain(|record| record.version() >= find.min_version);
-        }
+        let records = list.items;
         let coverage = match (list.is_confirmed, list.is_complete) {
             (true, true) => Coverage::Full,
             (true, false) => Coverage::Partial,
@@ -182,11 +185,9 @@ impl Holder {
             (false, _) => Coverage::Joining,
         };
 
-        let rest = records.split_off(page_length(records.iter()));
-        let last = records.last().map(|record| record.subkey());
         Ok(Response::Values {
             found: records.into_iter().map(Found::Record).collect(),
-            next: last.filter(|_| !rest.is_empty()),
+            next,
             coverage,
             closer: Vec::new(),
         })
@@ -208,8 +209,13 @@ impl Holder {
             return Verdict::Refused(RecordError::Denied);
         }
 
-        let size = record.as_bytes().len();
+        // A pair that expired early would uncover its predecessors, even a deleted value.
         let ttl = self.time_until(record.expiry());
+        if kind == Kind::KeyValue && ttl + MAX_CLOCK_SKEW < self.node.rules().max_ttl {
+            return Verdict::Refused(RecordError::BadTtl);
+        }
+
+        let size = record.as_bytes().len();
         let Some(charge) = self.budget.lock().charge(client, size, ttl) else {
             return Verdict::Full;
         };

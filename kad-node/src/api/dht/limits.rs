@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kad_core::Record;
 use kad_core::limits::{Source, TokenBucket, is_within_quota};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -63,6 +64,11 @@ impl Rates {
 
     pub(super) fn charge_bytes(&self, client: Source, bytes: usize) {
         self.charge(client, bytes / BYTES_PER_TOKEN);
+    }
+
+    pub(super) fn charge_records(&self, client: Source, records: &[Record]) {
+        let bytes = records.iter().map(|record| record.as_bytes().len()).sum();
+        self.charge_bytes(client, bytes);
     }
 
     fn now(&self) -> kad_core::Instant {

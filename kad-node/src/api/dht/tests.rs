@@ -223,10 +223,10 @@ fn a_client_neither_writes_nor_replaces_a_permanent_pair() {
         let ([gateway, ..], nodes) = Gateway::start(&network, NetworkKind::Cluster).await;
         nodes[7].put("permanent", "of a node").await.unwrap();
 
-        let soon = network.now() + HOUR;
+        let in_a_week = network.now() + gateway.node.rules().max_ttl;
         for pair in [
             gateway.pair("new", UnixTime::NEVER),
-            gateway.pair("permanent", soon),
+            gateway.pair("permanent", in_a_week),
         ] {
             assert_eq!(
                 gateway.store(HONEST, &pair, None).await,
@@ -236,9 +236,24 @@ fn a_client_neither_writes_nor_replaces_a_permanent_pair() {
         assert_eq!(gateway.holder.budget_used(), 0);
         assert_eq!(
             gateway
-                .store(HONEST, &gateway.pair("new", soon), None)
+                .store(HONEST, &gateway.pair("new", in_a_week), None)
                 .await,
             Verdict::Stored
+        );
+    });
+}
+
+#[test]
+fn a_client_cannot_replace_a_tombstone_with_a_pair_that_expires_early() {
+    testing::run(10, async |network| {
+        let ([gateway, ..], nodes) = Gateway::start(&network, NetworkKind::Open).await;
+        nodes[7].put("deleted", "x").await.unwrap();
+        nodes[7].delete("deleted").await.unwrap();
+
+        let brief = gateway.pair("deleted", network.now() + HOUR);
+        assert_eq!(
+            gateway.store(HOSTILE, &brief, None).await,
+            Verdict::Refused(RecordError::BadTtl)
         );
     });
 }
@@ -316,7 +331,11 @@ fn the_pages_of_a_full_topic_have_each_acknowledged_provider() {
         assert!((65..120).contains(&acknowledged.len()));
 
         let (mut found, next, _) = reader.find(Kind::Provider, key, None).await.unwrap();
-        found.extend(reader.find(Kind::Provider, key, next).await.unwrap().0);
+        // The second page needs no further read.
+        network.disconnect(&reader.node);
+        let (second, _, coverage) = reader.find(Kind::Provider, key, next).await.unwrap();
+        assert_ne!(coverage, Coverage::Joining);
+        found.extend(second);
         assert!(acknowledged.iter().all(|record| found.contains(record)));
     });
 }

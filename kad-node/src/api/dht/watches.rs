@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt as _};
 use kad_core::limits::{Quotas, Source};
-use kad_core::protocol::{MAX_RECORD_BYTES, MAX_RECORDS};
+use kad_core::protocol::MAX_RECORDS;
 use kad_core::{Key, Kind, Listing, Record};
 use kad_net::wire::watch::{Changes, KeyWatch, MAX_WAIT};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::lists::page_length;
 use crate::api::types::{Code, Problem};
 use crate::unstable::{Internals, TaskGuard, gateway};
 use crate::{Node, NodeError};
@@ -261,14 +262,4 @@ async fn follow(
             watched.update(update, &mut state.latest);
         }
     }
-}
-
-/// The number of leading records that fit into one frame.
-pub(super) fn page_length<'a>(records: impl Iterator<Item = &'a Record>) -> usize {
-    let mut bytes = 0;
-    let fitting = records.take(MAX_RECORDS).take_while(|record| {
-        bytes += record.as_bytes().len();
-        bytes <= MAX_RECORD_BYTES
-    });
-    fitting.count()
 }

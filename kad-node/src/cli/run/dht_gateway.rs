@@ -11,6 +11,9 @@ use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
 
+/// The smallest write budget in bytes. A smaller number probably lacks its unit.
+const MIN_WRITE_BUDGET: u64 = 10_000;
+
 /// Checks the settings, and creates the token of a closed network. `None` if no origin is allowed.
 pub(super) fn configure(
     settings: &Settings,
@@ -37,6 +40,11 @@ pub(super) fn configure(
             "give location.origin of the page, such as https://app.example, without a path or a \
              default port; or '*' in quotes",
         ));
+    }
+
+    if let Some(1..MIN_WRITE_BUDGET) = settings.gateway_write {
+        let failure = Failure::usage("--gateway-write must be at least 10kB, or 0 for no writes");
+        return Err(failure.with_hint("give a size with its unit, such as 500MB"));
     }
 
     let gateway = DhtGateway::new(&settings.gateway_dht)
@@ -71,6 +79,10 @@ pub(super) fn describe(address: SocketAddr, settings: &Settings) -> Option<Strin
     };
     let origins = settings.gateway_dht.join(", ");
     let mut line = format!("http://{address}, {access}, for {origins}");
+    if let Some(file) = &settings.membership {
+        // Members sign under the key of their authority, not under the name that users see.
+        line += &format!(", with network \"{}\"", file.authority());
+    }
     if is_network_closed(settings) {
         line += &format!(
             " ('{} admin token --gateway' prints the token)",

@@ -101,7 +101,7 @@ impl Refresher {
             } else if self.remote.is_empty() && !self.is_holder() {
                 self.warn();
                 interval = pause;
-            } else if self.is_undecided || !self.view.borrow().is_complete {
+            } else if self.is_undecided || self.view.borrow().needs_completion() {
                 // Retry soon, because the subscribed holders lack records, or the validator has
                 // postponed a decision.
                 interval = pause;

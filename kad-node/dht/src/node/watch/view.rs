@@ -79,6 +79,12 @@ impl View {
         self.records.values().map(|(record, _)| record)
     }
 
+    /// Whether the list should be read again soon. The client of a gateway polls an incomplete list
+    /// itself, and is charged for that.
+    pub(super) const fn needs_completion(&self) -> bool {
+        !self.is_complete && self.client.is_none()
+    }
+
     pub(super) fn on_read(&mut self, found: &Found<NodeAddress>, stats: QueryStats, now: UnixTime) {
         self.read = Some((found.holders.len(), stats));
         self.is_complete = found.is_complete || !self.kind.has_subkeys();
