@@ -371,20 +371,22 @@ async fn an_upload_fails_if_the_database_has_lost_its_first_chunks() {
     assert!(stored.is_err() && pins(&node).await.is_empty());
 }
 
+/// 1,000 values arrive in 16 requests, each of which takes at most three calls. Up to 512 values
+/// would be sent one by one, and the size of the batches would then depend on the scheduler.
 #[tokio::test]
-async fn storing_500_values_again_takes_at_most_30_calls() {
+async fn storing_1000_values_again_takes_at_most_60_calls() {
     let database = Remote::default();
     let node = on(&database).spawn_app().await.unwrap();
     let client = client_of(&node, on_loopback().peer_record(false)).await;
     database.set_fault(Some(Fault::Slow(Duration::from_millis(20))));
-    put_many(&client, 500, 3600 * SECOND).await;
+    put_many(&client, 1000, 3600 * SECOND).await;
     database.take_calls();
-    put_many(&client, 500, 7200 * SECOND).await;
+    put_many(&client, 1000, 7200 * SECOND).await;
     let mut calls = database.take_calls();
     // The node looks for incomplete pins meanwhile.
     calls.retain(|call| *call != Some(Table::Meta));
-    eprintln!("calls for 500 values: {}", calls.len());
-    assert!(calls.len() <= 30, "{calls:?}");
+    eprintln!("calls for 1000 values: {}", calls.len());
+    assert!(calls.len() <= 60, "{calls:?}");
 }
 
 #[tokio::test]
