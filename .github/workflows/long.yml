@@ -50,7 +50,7 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - if: matrix.suite == 'browser'
+      - if: matrix.suite == 'browser' || matrix.suite == 'packaging'
         uses: actions/setup-node@v4
         with:
           node-version: 22

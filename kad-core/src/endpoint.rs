@@ -9,42 +9,8 @@
 //! Two endpoints in one process. Their addresses are the numbers 0 and 1; see
 //! [`EncodeAddress`] for other kinds.
 //!
-//! ```
-//! use kad_core::endpoint::{Config, Endpoint, Event, Output, PutOptions};
-//! use kad_core::{Contact, Duration, Instant, Keypair, Now, Record, UnixTime};
-//! use kad_store::{Limits, Store};
-//!
-//! let config = Config::builder("example").max_frame(1200).build()?;
-//! let start = UnixTime::from_secs(1_800_000_000);
-//! let mut now = Now { monotonic: Instant::ZERO, unix: start };
-//! let mut nodes = [1, 2].map(|secret| {
-//!     // Both are random in a real node.
-//!     let keypair = Keypair::from_secret(&[secret; 32]);
-//!     let seed = 7;
-//!     Endpoint::new(keypair, config.clone(), Store::in_memory(Limits::default()), seed, now)
-//! });
-//! let record = Record::immutable(b"hello", start + Duration::from_secs(3600), config.rules(), start)?;
-//!
-//! let peer = Contact::new(nodes[1].id(), 1_u32);
-//! nodes[0].bootstrap(now, &[peer]);
-//! let mut node = 0;
-//! let stored = loop {
-//!     match nodes[node].poll_output() {
-//!         Output::Transmit { to, bytes } => nodes[to as usize].handle_datagram(now, node as u32, &bytes),
-//!         Output::Event(Event::Bootstrapped(_, result)) => {
-//!             result?;
-//!             nodes[node].put(now, record.clone(), PutOptions::default())?;
-//!         }
-//!         Output::Event(Event::Put(_, result)) => break result?,
-//!         Output::Event(_) => {}
-//!         Output::Timeout(at) if at <= now.monotonic => nodes[node].handle_timeout(now),
-//!         // A real driver waits for a datagram or the timeout here.
-//!         Output::Timeout(_) => (node, now.monotonic) = (1 - node, now.monotonic + Duration::from_millis(1)),
-//!     }
-//! };
-//! assert_eq!(stored.holders, [peer]);
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+// The example needs kad-store, which the published crate lacks, so `tests/documents` runs it.
+#![cfg_attr(not(doctest), doc = include_str!("endpoint/example.md"))]
 //!
 //! # Source files
 //!

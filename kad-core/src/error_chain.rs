@@ -12,9 +12,12 @@ use core::{fmt, iter};
 ///
 /// ```
 /// use kad_core::ErrorChain;
-/// use kad_store::StoreError;
 ///
-/// let error = StoreError::backend("connection refused");
+/// #[derive(Debug, thiserror::Error)]
+/// #[error("the backend failed")]
+/// struct BackendError(#[source] std::io::Error);
+///
+/// let error = BackendError(std::io::Error::other("connection refused"));
 /// assert_eq!(error.to_string(), "the backend failed");
 /// assert_eq!(ErrorChain(&error).to_string(), "the backend failed: connection refused");
 /// ```

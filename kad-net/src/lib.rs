@@ -83,6 +83,9 @@ mod peer;
 #[cfg(feature = "quic")]
 pub mod quic;
 pub mod semaphore;
+#[cfg(all(test, feature = "quic"))]
+#[allow(dead_code, unreachable_pub, reason = "kad-test-support exports it too")]
+mod test_waits;
 pub mod transport;
 pub mod wire;
 

@@ -116,20 +116,3 @@ pub use kad_dht::*;
 #[cfg(feature = "api")]
 pub use axum;
 pub use {futures, kad_core, kad_net, kad_store};
-
-/// The code of the READMEs and of the guides, compiled and run.
-#[cfg(doctest)]
-mod documents {
-    #[doc = include_str!("../../README.md")]
-    struct Readme;
-    #[doc = include_str!("../README.md")]
-    struct CrateReadme;
-    #[doc = include_str!("../../docs/library.md")]
-    struct Library;
-    #[doc = include_str!("../../docs/tutorial.md")]
-    struct Tutorial;
-    #[doc = include_str!("../../docs/from-libp2p.md")]
-    struct FromLibp2p;
-    #[doc = include_str!("../../docs/apps/README.md")]
-    struct Applications;
-}

@@ -550,12 +550,19 @@ fn located(text: &str, error: &toml::de::Error) -> String {
 mod tests {
     use super::*;
 
-    const EXAMPLE: &str = include_str!("../../../docs/reference/kad-node.toml");
+    fn example() -> String {
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../docs/reference/kad-node.toml"
+        );
+        std::fs::read_to_string(path).unwrap()
+    }
 
     /// The example with all keys in effect.
     fn all() -> String {
         let active = |line: &&str| !line.starts_with("# ") && *line != "#";
-        let lines: Vec<&str> = EXAMPLE
+        let example = example();
+        let lines: Vec<&str> = example
             .lines()
             .filter(active)
             .map(|line| line.trim_start_matches('#'))
@@ -578,7 +585,7 @@ mod tests {
 
     #[test]
     fn the_unmodified_example_equals_the_defaults() {
-        let file: Settings = toml::from_str(EXAMPLE).unwrap();
+        let file: Settings = toml::from_str(&example()).unwrap();
         assert_eq!(format!("{file:?}"), format!("{:?}", Settings::default()));
     }
 

@@ -1,13 +1,15 @@
 //! Helpers that the tests of several crates share: waits with a time limit, storage backends with
 //! faults, QUIC peers, and pseudorandom bytes.
 //!
-//! The unit tests of `kad-store` and `kad-net` can use only the waits. Cargo compiles a crate again
-//! for its unit tests, so its types differ from the types that this crate sees.
+//! Unit tests are published with their crate, and so cannot use this unpublished package. A helper
+//! that unit tests need lives in their crate, and is included from there.
 
+#[path = "../../../kad-node/dht/src/storage/tests/observed.rs"]
 pub mod observed;
 #[cfg(feature = "quic")]
 pub mod quic;
 pub mod remote;
+#[path = "../../../kad-net/src/test_waits.rs"]
 mod wait;
 
 pub use self::wait::{TIMEOUT, eventually, eventually_within, soon, wait_until};

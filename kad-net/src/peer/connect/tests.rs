@@ -6,7 +6,6 @@ mod links;
 mod replays;
 
 use kad_core::Contact;
-use kad_test_support::{soon, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
@@ -21,6 +20,7 @@ use crate::peer::reachability::tests::{
 use crate::peer::session::listener::Listener;
 use crate::peer::session::path::{PathKind, PathReport};
 use crate::quic::QuicTransport;
+use crate::test_waits::{soon, wait_until};
 use crate::transport::Transport;
 
 fn relaying(mode: ModePolicy, relay: RelayConfig) -> NatConfig {

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
-use kad_test_support::{TIMEOUT, soon, wait_until};
 
 use super::NetworkReport;
 use super::circuits::{Circuit, CircuitInfo};
@@ -35,6 +34,7 @@ use crate::quic::pool::ConnectionGuard;
 use crate::quic::socket::{self, DemuxSocket};
 use crate::quic::tasks::TaskTracker;
 use crate::quic::{QuicConfig, QuicTransport, dial};
+use crate::test_waits::{TIMEOUT, soon, wait_until};
 use crate::wire::Scope;
 use crate::wire::nat::{NatRequest, NatResponse};
 use crate::{Transport, WireAddress};

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
-use kad_test_support::{TIMEOUT, soon, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::listener::Listener;
@@ -18,6 +17,7 @@ use crate::peer::session::connection::stream::Stream;
 use crate::quic::address::NodeAddress;
 use crate::quic::config::QuicLimits;
 use crate::quic::{QuicConfig, QuicTransport, dial};
+use crate::test_waits::{TIMEOUT, soon, wait_until};
 use crate::{Transport, WireAddress};
 
 fn protocol() -> Protocol {

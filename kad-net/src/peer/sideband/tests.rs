@@ -2,7 +2,6 @@ use std::net::UdpSocket;
 use std::time::Duration as Wait;
 
 use kad_core::{Duration, Keypair, NetworkId, Parameters};
-use kad_test_support::{TIMEOUT, soon, wait_until};
 
 use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
@@ -16,6 +15,7 @@ use crate::peer::session::connection::Protocol;
 use crate::peer::session::path::{PathInfo, PathKind};
 use crate::quic::socket::{DemuxSocket, Socket};
 use crate::quic::{QuicConfig, QuicTransport, SocketStats, tls};
+use crate::test_waits::{TIMEOUT, soon, wait_until};
 use crate::transport::{Transport, WireAddress};
 
 fn node(n: u8, host: [u8; 4]) -> QuicTransport {

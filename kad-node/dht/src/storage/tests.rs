@@ -1,5 +1,8 @@
 //! Tests of the store's writer.
 
+#[allow(dead_code, unreachable_pub, reason = "kad-test-support exports it too")]
+mod observed;
+
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::sync_channel;
@@ -10,8 +13,8 @@ use kad_core::{
     Verdict,
 };
 use kad_store::{Limits, MemoryBackend, Reader};
-use kad_test_support::observed::{Call, Observed};
 
+use self::observed::{Call, Observed};
 use super::*;
 use crate::local_store::DenyList;
 use crate::storage::hooks::StoreHooks;

@@ -87,7 +87,11 @@ mod tests {
     #[test]
     fn the_default_network_has_the_documented_info_hash_and_salt() {
         let rendezvous = Rendezvous::new(network("nautilus"), None);
-        let guide = include_str!("../../../../../docs/reference/protocol.md");
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/reference/protocol.md"
+        );
+        let guide = std::fs::read_to_string(path).unwrap();
         let salt: String = rendezvous
             .salt()
             .iter()
