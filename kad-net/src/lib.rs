@@ -82,6 +82,7 @@ pub mod nat;
 mod peer;
 #[cfg(feature = "quic")]
 pub mod quic;
+#[doc(hidden)]
 pub mod semaphore;
 #[cfg(all(test, feature = "quic"))]
 #[allow(dead_code, unreachable_pub, reason = "kad-test-support exports it too")]

@@ -103,6 +103,7 @@ use crate::wire::peer_record::PeerRecord;
 
 /// The configuration of a [`QuicTransport`].
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct QuicConfig {
     /// The identity of the node.
     pub keypair: Keypair,
@@ -134,6 +135,18 @@ impl QuicConfig {
             limits: QuicLimits::default(),
             nat: NatConfig::default(),
         }
+    }
+
+    /// Sets `listen`.
+    #[must_use]
+    pub fn with_listen(self, listen: Vec<SocketAddr>) -> Self {
+        Self { listen, ..self }
+    }
+
+    /// Sets `limits`.
+    #[must_use]
+    pub fn with_limits(self, limits: QuicLimits) -> Self {
+        Self { limits, ..self }
     }
 }
 

@@ -57,12 +57,14 @@ use self::dashboard::Dashboard;
 pub use self::dht::DhtGateway;
 use self::dht::Holder;
 use self::directories::Directories;
-pub use self::error::EMPTY_REMEDY;
+#[cfg(feature = "cli")]
+pub(crate) use self::error::EMPTY_REMEDY;
 pub use self::gateway::GatewayContent;
 use self::metrics::Latencies;
 pub use self::server::{ApiListener, serve};
 use self::status::HealthCache;
-pub use self::status::STANDALONE_HINT;
+#[cfg(feature = "cli")]
+pub(crate) use self::status::STANDALONE_HINT;
 use self::tunnels::Tunnels;
 use self::turns::Queues;
 use self::types::Leaving;

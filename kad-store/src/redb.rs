@@ -76,6 +76,7 @@ const MAX_SHRUNK_RECORDS: u64 = 65_536;
 
 /// How to open a [`RedbBackend`].
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct RedbConfig {
     /// Size of the page cache in bytes. Default 16 MiB, which holds the upper levels of all trees
     /// at the default limits.

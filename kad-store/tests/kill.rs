@@ -26,10 +26,8 @@ const MAX_BATCHES: u64 = 100_000;
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
 fn open(folder: &Path) -> Store {
-    let config = RedbConfig {
-        cache_bytes: 1 << 20,
-        ..RedbConfig::default()
-    };
+    let mut config = RedbConfig::default();
+    config.cache_bytes = 1 << 20;
     let backend = RedbBackend::open(folder.join("records.redb"), &config).unwrap();
     Store::open(backend, Limits::default()).unwrap()
 }

@@ -507,7 +507,8 @@ proptest! {
     ) {
         let folder = tempfile::tempdir().unwrap();
         let limits = limits(has_quotas);
-        let config = kad_store::RedbConfig { cache_bytes: 1 << 20, check_on_open: false };
+        let mut config = kad_store::RedbConfig::default();
+        config.cache_bytes = 1 << 20;
         let open = || {
             let backend = kad_store::RedbBackend::open(folder.path().join("records.redb"), &config).unwrap();
             Store::open(backend, limits).unwrap()

@@ -14,10 +14,8 @@ const ABOUT: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad
 const BODIES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("bodies");
 
 fn open(path: &Path) -> Result<Store, StoreError> {
-    let config = RedbConfig {
-        cache_bytes: 1 << 20,
-        ..RedbConfig::default()
-    };
+    let mut config = RedbConfig::default();
+    config.cache_bytes = 1 << 20;
     open_with(path, &config)
 }
 
@@ -168,10 +166,8 @@ fn a_truncated_or_damaged_file_gives_an_error_without_a_panic() {
     store.flush().unwrap();
     drop(store);
     let whole = std::fs::read(&path).unwrap();
-    let check = RedbConfig {
-        check_on_open: true,
-        ..RedbConfig::default()
-    };
+    let mut check = RedbConfig::default();
+    check.check_on_open = true;
     for cut in [10, 100, 320, 4096, whole.len() / 2] {
         std::fs::write(&path, &whole[..cut]).unwrap();
         let error = open_with(&path, &check).unwrap_err();

@@ -269,6 +269,7 @@ pub struct Repaired {
 
 /// A complete comparison of the shared set with that of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Synchronized {
     /// Whether both nodes had the same entries from the start. Otherwise the peer may still lack
     /// entries.

@@ -10,6 +10,7 @@ use crate::wire::Scope;
 ///
 /// The default is for private networks and tests: every node is in server mode from the start.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct NatConfig {
     /// Which addresses count. In [`Scope::Global`] a node has to prove that unsolicited packets
     /// reach it before it enters server mode.

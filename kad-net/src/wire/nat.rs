@@ -183,7 +183,7 @@ pub const LONGEST_WAIT: Duration = Duration::from_millis(65_535);
 pub struct CircuitId(pub u64);
 
 /// Limits of one circuit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CircuitLimits {
     /// Bytes in each direction.
     pub bytes: u64,
@@ -191,6 +191,20 @@ pub struct CircuitLimits {
     pub seconds: u64,
     /// Bytes per second, in both directions together.
     pub rate: u64,
+}
+
+impl CircuitLimits {
+    fn read(body: &mut BodyReader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            bytes: body.value()?,
+            seconds: body.value()?,
+            rate: body.value()?,
+        })
+    }
+
+    fn write(&self, body: &mut BodyWriter) -> Result<(), EncodeError> {
+        body.value(&(self.bytes, self.seconds, self.rate))
+    }
 }
 
 impl NatRequest {

@@ -10,8 +10,8 @@ use kad_core::Contact;
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    AddressHints, Connection, ConnectionError, NodeAddress, Protocol, QuicConfig, QuicLimits,
-    QuicTransport, Stream,
+    AddressHints, Connection, ConnectionError, NodeAddress, Protocol, QuicLimits, QuicTransport,
+    Stream,
 };
 use kad_net::{Transport, WireAddress};
 use kad_test_support::quic::*;
@@ -36,10 +36,7 @@ const PAUSE: Duration = Duration::from_millis(400);
 fn with_path_timeout(n: u8, path_timeout: Duration) -> Arc<QuicTransport> {
     let mut limits = QuicLimits::default();
     limits.path_timeout = path_timeout;
-    bind(QuicConfig {
-        limits,
-        ..config(n)
-    })
+    bind(config(n).with_limits(limits))
 }
 
 async fn connected(a: &QuicTransport, b: &QuicTransport) -> (Connection, Connection) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kad_core::protocol::Failure;
 use kad_core::{Contact, NetworkId, Parameters};
-use kad_net::quic::{BindError, KeyConflict, QuicConfig, QuicError, QuicTransport};
+use kad_net::quic::{BindError, KeyConflict, QuicError, QuicTransport};
 use kad_net::{Reply, Transport, TransportError, WireAddress};
 use kad_test_support::quic::*;
 use kad_test_support::{soon, wait_until};
@@ -57,10 +57,9 @@ async fn no_request_is_sent_to_a_node_with_an_unexpected_id() {
 async fn a_node_of_another_network_is_refused_with_that_reason() {
     let a = node(1);
     let other = NetworkId::new("other", &Parameters::default());
-    let b = bind(QuicConfig {
-        network: other,
-        ..config(2)
-    });
+    let mut foreign = config(2);
+    foreign.network = other;
+    let b = bind(foreign);
     let error = ask(&a, &b.local(), b"x").await.unwrap_err();
     assert_eq!(error, QuicError::OtherNetwork);
     assert_eq!(error.failure(), Failure::WrongIdentity);
@@ -199,14 +198,8 @@ async fn a_real_second_process_is_a_key_conflict_and_a_reflected_handshake_is_no
 #[tokio::test]
 async fn ipv6_and_ipv4_nodes_connect_over_their_common_family() {
     let v6 = SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 0));
-    let both = bind(QuicConfig {
-        listen: vec![config(1).listen[0], v6],
-        ..config(1)
-    });
-    let only6 = bind(QuicConfig {
-        listen: vec![v6],
-        ..config(2)
-    });
+    let both = bind(config(1).with_listen(vec![config(1).listen[0], v6]));
+    let only6 = bind(config(2).with_listen(vec![v6]));
     let only4 = node(3);
     for node in [&both, &only6, &only4] {
         serve_echo(node);
@@ -231,13 +224,8 @@ async fn ipv6_and_ipv4_nodes_connect_over_their_common_family() {
 async fn bind_errors_name_their_cause() {
     let a = node(1);
     let taken = a.local().address.sockets()[0];
-    let try_bind = |listen: Vec<SocketAddr>| {
-        QuicTransport::bind(QuicConfig {
-            listen,
-            ..config(2)
-        })
-        .unwrap_err()
-    };
+    let try_bind =
+        |listen: Vec<SocketAddr>| QuicTransport::bind(config(2).with_listen(listen)).unwrap_err();
     assert!(matches!(try_bind(vec![taken]), BindError::PortInUse { address } if address == taken));
     let foreign: SocketAddr = "192.0.2.1:0".parse().unwrap();
     assert!(matches!(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::protocol::Failure;
-use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
+use kad_net::quic::{QuicError, QuicLimits};
 use kad_net::{Reply, Transport, TransportError, WireAddress};
 use kad_test_support::quic::*;
 use kad_test_support::{soon, wait_until};
@@ -67,10 +67,7 @@ async fn a_restarted_peer_is_dialled_again() {
     b.blackhole();
     b.close().await;
     let listen = to.address.sockets().to_vec();
-    let again = bind(QuicConfig {
-        listen,
-        ..config(2)
-    });
+    let again = bind(config(2).with_listen(listen));
     serve_echo(&again);
     let answer = ask(&a, &to, b"y").await.unwrap();
     assert_eq!((answer.frame, answer.reused), ("y".into(), false));
@@ -81,10 +78,7 @@ async fn a_restarted_peer_is_dialled_again() {
 async fn a_peer_that_left_is_unreachable() {
     let mut limits = QuicLimits::default();
     limits.handshake_timeout = Duration::from_millis(200);
-    let a = bind(QuicConfig {
-        limits,
-        ..config(1)
-    });
+    let a = bind(config(1).with_limits(limits));
     let b = echo(2);
     let to = b.local();
     ask(&a, &to, b"x").await.unwrap();
@@ -101,10 +95,7 @@ async fn addresses_are_raced() {
     // A dial that waited for the dead address would outlast the deadline of the test.
     let mut limits = QuicLimits::default();
     limits.handshake_timeout = Duration::from_secs(3600);
-    let a = bind(QuicConfig {
-        limits,
-        ..config(1)
-    });
+    let a = bind(config(1).with_limits(limits));
     let b = echo(2);
     let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut sockets = b.local().address.sockets().to_vec();
@@ -196,10 +187,9 @@ async fn closing_ends_all_requests_dials_and_connections() {
     assert_eq!(a.stats().connections, 0);
     soon(a.close()).await;
     // The port is free, and the peer was notified.
-    drop(bind(QuicConfig {
-        listen: a.local().address.sockets().to_vec(),
-        ..config(1)
-    }));
+    drop(bind(
+        config(1).with_listen(a.local().address.sockets().to_vec()),
+    ));
     wait_until("the peer knows", || b.stats().connections == 0).await;
     soon(inbound.reply.send("too late".into())).await;
 }
@@ -208,10 +198,7 @@ async fn closing_ends_all_requests_dials_and_connections() {
 async fn idle_connections_close() {
     let mut limits = QuicLimits::default();
     limits.idle_timeout = Duration::from_millis(100);
-    let a = bind(QuicConfig {
-        limits,
-        ..config(1)
-    });
+    let a = bind(config(1).with_limits(limits));
     let b = echo(2);
     ask(&a, &b.local(), b"x").await.unwrap();
     wait_until("both have closed it", || {

@@ -2,16 +2,13 @@
 
 use futures::future::join_all;
 use kad_net::nat::reachability::ModePolicy;
-use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
+use kad_net::quic::{QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport};
 use kad_test_support::quic::*;
 use kad_test_support::{TIMEOUT, soon, wait_until};
 
 fn limited(n: u8, limits: QuicLimits) -> std::sync::Arc<kad_net::quic::QuicTransport> {
-    bind(QuicConfig {
-        limits,
-        ..config(n)
-    })
+    bind(config(n).with_limits(limits))
 }
 
 #[tokio::test]

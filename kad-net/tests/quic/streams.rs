@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::protocol::Failure;
-use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
+use kad_net::quic::{QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport, TransportError};
 use kad_test_support::quic::*;
 use kad_test_support::{soon, wait_until};
@@ -116,10 +116,7 @@ async fn requests_beyond_the_queue_limit_are_refused_as_busy() {
     // One connection may fill half.
     limits.inbound_requests = 4;
     let a = node(1);
-    let b = bind(QuicConfig {
-        limits,
-        ..config(2)
-    });
+    let b = bind(config(2).with_limits(limits));
     let to = b.local();
     let asking: Vec<_> = (0..5u8)
         .map(|i| {
@@ -231,10 +228,7 @@ async fn a_stream_of_an_unknown_kind_is_reset() {
 async fn silent_streams_are_reaped() {
     let mut limits = QuicLimits::default();
     limits.stream_deadline = Duration::from_millis(100);
-    let a = bind(QuicConfig {
-        limits,
-        ..config(1)
-    });
+    let a = bind(config(1).with_limits(limits));
     let connection = Plain::member(2).connect(&a).await;
     let mut open = Vec::new();
     for _ in 0..64 {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_net::Transport;
-use kad_net::quic::{Connection, Listener, Protocol, QuicConfig, QuicLimits, QuicTransport};
+use kad_net::quic::{Connection, Listener, Protocol, QuicLimits, QuicTransport};
 use kad_test_support::quic::*;
 use kad_test_support::{soon, wait_until};
 use quinn::{ReadError, ReadExactError, RecvStream, SendStream};
@@ -119,10 +119,7 @@ async fn invalid_streams_are_reset_with_an_error_code() {
 async fn a_stream_with_an_incomplete_header_times_out() {
     let mut limits = QuicLimits::default();
     limits.stream_deadline = Duration::from_millis(100);
-    let node = bind(QuicConfig {
-        limits,
-        ..config(1)
-    });
+    let node = bind(config(1).with_limits(limits));
     let peer = member(2).connect(&node).await;
     let mut open = Vec::new();
     for _ in 0..64 {
@@ -165,10 +162,7 @@ async fn a_connection_id_is_bound_to_the_key_that_opened_it_and_has_one_carrier(
 async fn the_carrier_of_an_unsolicited_connection_is_closed() {
     let mut limits = QuicLimits::default();
     limits.stream_deadline = Duration::from_millis(200);
-    let node = bind(QuicConfig {
-        limits,
-        ..config(1)
-    });
+    let node = bind(config(1).with_limits(limits));
     let listener = node.listen(Protocol::new("test").unwrap()).unwrap();
     let victim = Victim { node, listener };
     let carrier = victim.carry(&member(2), 7).await;
@@ -182,10 +176,7 @@ async fn the_carrier_of_an_unsolicited_connection_is_closed() {
 async fn connecting_fails_if_the_peer_does_not_answer_the_connect_request() {
     let mut limits = QuicLimits::default();
     limits.stream_deadline = Duration::from_millis(200);
-    let node = bind(QuicConfig {
-        limits,
-        ..config(1)
-    });
+    let node = bind(config(1).with_limits(limits));
     let listener = node.listen(Protocol::new("test").unwrap()).unwrap();
     let victim = Victim { node, listener };
     let plain = member(2);

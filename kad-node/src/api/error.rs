@@ -25,7 +25,7 @@ const LOCAL_SPACE_REMEDY: &str = "raise --max-storage, make space on the disk, o
     pairs with 'kad-node rm', files with 'kad-node file pin rm' and then 'kad-node file gc'";
 
 /// The hint for an empty input that would replace a version with content.
-pub const EMPTY_REMEDY: &str = "check the source, such as a disk that is not mounted; to store it \
+pub(crate) const EMPTY_REMEDY: &str = "check the source, such as a disk that is not mounted; to store it \
     anyway, add --allow-empty (in the HTTP API: allow_empty=true)";
 
 pub(super) const TOMBSTONES_REMEDY: &str =

@@ -18,7 +18,7 @@ use crate::local_store::DiskSpace;
 use crate::{AppNode, NodeAddress, NodeError};
 
 /// What the status says about a node that belongs to no network.
-pub const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node member \
+pub(crate) const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node member \
      init NAME', and then 'kad-node member add NAME'; to join a network, run 'kad-node member join \
      FILE'";
 

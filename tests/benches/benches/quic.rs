@@ -88,10 +88,9 @@ impl TransportPair {
 fn node(secret: [u8; 32], limits: QuicLimits) -> QuicTransport {
     let network = NetworkId::new("bench", &Parameters::default());
     let listen = vec![SocketAddr::from(([127, 0, 0, 1], 0))];
-    QuicTransport::bind(QuicConfig {
-        limits,
-        ..QuicConfig::new(Keypair::from_secret(&secret), network, listen)
-    })
+    QuicTransport::bind(
+        QuicConfig::new(Keypair::from_secret(&secret), network, listen).with_limits(limits),
+    )
     .unwrap()
 }
 

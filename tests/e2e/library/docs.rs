@@ -24,10 +24,8 @@ fn every_default_matches_its_documented_value() {
     flatten(&mut settings, &QuicLimits::default(), &[]);
     flatten(&mut settings, &ReachabilityConfig::default(), &[]);
     // What it relays has a table of its own.
-    let nat = NatConfig {
-        relay: None,
-        ..NatConfig::default()
-    };
+    let mut nat = NatConfig::default();
+    nat.relay = None;
     flatten(&mut settings, &nat, &["reachability"]);
     settings.remove("NatConfig.relay");
     flatten(&mut settings, &RelayConfig::default(), &[]);

@@ -37,8 +37,7 @@ pub struct NetworkReport {
     pub mapped: Vec<SocketAddr>,
     /// Addresses of its interfaces and sockets.
     pub lan: Vec<SocketAddr>,
-    /// The relays with a reservation, fastest first; at most
-    /// [`MAX_RESERVED`](crate::nat::reservations::MAX_RESERVED).
+    /// The relays with a reservation, fastest first; at most 3.
     pub relays: Vec<Contact<NodeAddress>>,
 }
 

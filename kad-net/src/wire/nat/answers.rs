@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kad_core::Duration;
 
 use super::{
-    NatRefusal, NatRequest, NatResponse, begin, kind, read_circuit, read_host, read_wait, requests,
-    write_circuit, write_host, write_wait,
+    CircuitLimits, NatRefusal, NatRequest, NatResponse, begin, kind, read_circuit, read_host,
+    read_wait, requests, write_circuit, write_host, write_wait,
 };
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
@@ -57,7 +57,7 @@ impl NatResponse {
             }
             kind::RESERVE => Self::Reserved {
                 lifetime: Duration::from_secs(body.value()?),
-                limits: body.value()?,
+                limits: CircuitLimits::read(&mut body)?,
             },
             kind::REFRESH => Self::Refreshed {
                 observed: read_socket(&mut body)?,
@@ -66,7 +66,7 @@ impl NatResponse {
                 circuit: read_circuit(&mut body)?,
                 peer_host: read_host(&mut body)?,
                 observed: read_socket(&mut body)?,
-                limits: body.value()?,
+                limits: CircuitLimits::read(&mut body)?,
             },
             kind::SYNC_REQUEST => Self::Sync {
                 wait: read_wait(&mut body)?,
@@ -113,7 +113,7 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
         NatResponse::Done => {}
         NatResponse::Reserved { lifetime, limits } => {
             body.value(&lifetime.as_secs())?;
-            body.value(limits)?;
+            limits.write(&mut body)?;
         }
         NatResponse::Refreshed { observed } => write_socket(&mut body, *observed)?,
         NatResponse::Opened {
@@ -125,7 +125,7 @@ fn encode(answer: &NatResponse, asked: u8) -> Result<Bytes, EncodeError> {
             write_circuit(&mut body, *circuit)?;
             write_host(&mut body, *peer_host)?;
             write_socket(&mut body, *observed)?;
-            body.value(limits)?;
+            limits.write(&mut body)?;
         }
         NatResponse::Sync { wait } => write_wait(&mut body, *wait)?,
         NatResponse::Candidates {

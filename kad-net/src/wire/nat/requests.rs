@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kad_core::NodeId;
 
 use super::{
-    NatRequest, begin, kind, read_circuit, read_host, read_wait, write_circuit, write_host,
-    write_wait,
+    CircuitLimits, NatRequest, begin, kind, read_circuit, read_host, read_wait, write_circuit,
+    write_host, write_wait,
 };
 use crate::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use crate::wire::body::{BodyReader, BodyWriter};
@@ -96,7 +96,7 @@ fn write(body: &mut BodyWriter, request: &NatRequest) -> Result<(), EncodeError>
             body.value(&from.to_bytes())?;
             write_host(body, *from_host)?;
             write_socket(body, *observed)?;
-            body.value(limits)
+            limits.write(body)
         }
         NatRequest::Close { circuit } | NatRequest::SyncRequest { circuit } => {
             write_circuit(body, *circuit)
@@ -137,7 +137,7 @@ fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<NatRequest,
             from: NodeId::from_bytes(body.value()?),
             from_host: read_host(body)?,
             observed: read_socket(body)?,
-            limits: body.value()?,
+            limits: CircuitLimits::read(body)?,
         },
         kind::CLOSE => NatRequest::Close {
             circuit: read_circuit(body)?,

@@ -144,13 +144,11 @@ impl Builder {
         };
 
         let gate = self.open_gate(keypair.node_id(), &saved).await?;
-        let mut config = QuicConfig {
-            gate: gate.clone(),
-            socket: self.socket.clone(),
-            limits: self.effective_quic_limits(),
-            nat: self.nat_config(scope, !contacts.is_empty()),
-            ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
-        };
+        let mut config = QuicConfig::new(keypair.clone(), network, self.listen.clone());
+        config.gate = gate.clone();
+        config.socket = self.socket.clone();
+        config.limits = self.effective_quic_limits();
+        config.nat = self.nat_config(scope, !contacts.is_empty());
 
         // Open the store before binding, because only the process that owns the store may use its
         // node id in the network.
@@ -274,19 +272,18 @@ impl Builder {
     fn nat_config(&self, scope: Scope, has_contacts: bool) -> NatConfig {
         let mut reachability = ReachabilityConfig::default();
         reachability.mode = self.mode;
-        NatConfig {
-            scope,
-            reachability,
-            relay: (self.nat && self.relay).then(RelayConfig::default),
-            // With the Mainline DHT, a node is the first only after it has found no other there.
-            is_first_node: self.peers.is_empty()
-                && !has_contacts
-                && self.mainline.entry_points().is_empty(),
-            // The nodes of a closed network need neither proofs nor reservations.
-            is_passive: !self.nat || self.closed_network.is_some(),
-            links_peers: self.closed_network.is_some(),
-            ..NatConfig::default()
-        }
+
+        let mut nat = NatConfig::default();
+        nat.scope = scope;
+        nat.reachability = reachability;
+        nat.relay = (self.nat && self.relay).then(RelayConfig::default);
+        // With the Mainline DHT, a node is the first only after it has found no other there.
+        nat.is_first_node =
+            self.peers.is_empty() && !has_contacts && self.mainline.entry_points().is_empty();
+        // The nodes of a closed network need neither proofs nor reservations.
+        nat.is_passive = !self.nat || self.closed_network.is_some();
+        nat.links_peers = self.closed_network.is_some();
+        nat
     }
 }
 

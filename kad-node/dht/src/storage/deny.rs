@@ -72,6 +72,7 @@ pub enum DenyListError {
 /// A [`DenyListError`] with the path of the file.
 #[derive(Debug, thiserror::Error)]
 #[error("the deny list {path} cannot be used", path = .path.display())]
+#[non_exhaustive]
 pub struct DenyFileError {
     /// The file.
     pub path: PathBuf,

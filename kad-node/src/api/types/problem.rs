@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// An error, as `application/problem+json` (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct Problem {
     /// The reason phrase of the status.
     pub title: String,
@@ -154,6 +155,7 @@ impl Code {
 /// The replicas that a write has made; for a file, of the chunk with the fewest.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct Replicas {
     /// Nodes that acknowledged it.
     pub replicas: usize,
@@ -172,6 +174,7 @@ pub struct Replicas {
 /// The nodes that took no replica, by reason.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct MissingReplicas {
     /// Nodes without space.
     pub full: u16,

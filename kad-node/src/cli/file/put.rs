@@ -121,16 +121,11 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .transpose()?;
 
     let input = if !args.is_stdin() && args.path.is_dir() {
-        Input::pack(
-            &args.path,
-            PackOptions {
-                align: !args.is_encrypted(),
-                skip: is_data_directory,
-                skip_secrets: !args.is_encrypted(),
-            },
-            args.exclude.clone(),
-        )
-        .await?
+        let options = PackOptions::default()
+            .align(!args.is_encrypted())
+            .skip(is_data_directory)
+            .skip_secrets(!args.is_encrypted());
+        Input::pack(&args.path, options, args.exclude.clone()).await?
     } else {
         Input::open(&args.path).await?
     };

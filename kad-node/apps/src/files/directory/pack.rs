@@ -33,6 +33,7 @@ const QUEUED_PIECES: usize = 4;
 
 /// How a tree is packed.
 #[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
 pub struct PackOptions {
     /// Whether to add up to 10 % of padding, so that versions of the tree share chunks. Default:
     /// `true`. Encrypted files share no chunks, and gain nothing from padding.

@@ -7,7 +7,7 @@ use kad_core::{Keypair, NetworkId, Parameters, Rules};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 use kad_net::nat::reachability::{ModePolicy, ReachabilityConfig};
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::{NatConfig, NodeAddress, QuicConfig, QuicTransport};
+use kad_net::quic::{NodeAddress, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
 
 use super::*;
@@ -31,17 +31,12 @@ fn transport(n: u8, mode: ModePolicy) -> Arc<QuicTransport> {
     reachability.server_delay = kad_core::Duration::from_millis(100);
     // As in the internet.
     reachability.assume_reachable = false;
-    let config = QuicConfig {
-        nat: NatConfig {
-            reachability,
-            ..NatConfig::default()
-        },
-        ..QuicConfig::new(
-            key(n),
-            NetworkId::new("proof", &Parameters::default()),
-            vec![SocketAddr::from(([127, 0, n, 1], 0))],
-        )
-    };
+    let mut config = QuicConfig::new(
+        key(n),
+        NetworkId::new("proof", &Parameters::default()),
+        vec![SocketAddr::from(([127, 0, n, 1], 0))],
+    );
+    config.nat.reachability = reachability;
     Arc::new(QuicTransport::bind(config).unwrap())
 }
 
