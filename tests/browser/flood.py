@@ -18,9 +18,18 @@ from nkad import wire
 from nkad.records import MAX_VALUE, Immutable
 from nkad.wire import Entry, RecordKind
 
-# The connections of each attack. A subnet may have 32 requests and 64 waiting watches, and a listener has 2,048
-# connections.
-CONNECTIONS = {"reads": 40, "writes": 40, "replays": 40, "watches": 100, "waits": 80, "idle": 2500, "trickling": 500}
+# The connections of each attack. A subnet may have 32 requests, 64 waiting watches, and 512 of the listener's 2,048
+# connections. The listener's backlog has up to 4,096 more.
+CONNECTIONS = {
+    "reads": 40,
+    "writes": 40,
+    "replays": 40,
+    "watches": 100,
+    "waits": 80,
+    "trickling": 200,
+    "idle": 2500,
+    "pings": 6000,
+}
 
 # Seconds between the requests of a connection. The attacker shares the processor with its victims.
 PAUSE = 0.1
@@ -66,6 +75,9 @@ class Connection:
 
     async def waits(self) -> None:
         await self._watch([bytes(32)])
+
+    async def pings(self) -> None:
+        await self._exchange(wire.Ping())
 
     async def idle(self) -> None:
         await self._receive()

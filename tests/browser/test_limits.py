@@ -32,6 +32,16 @@ def exchange(gateway: Node, message: wire.Request, headers: dict | None = None) 
     return wire.decode_answer(response.body)
 
 
+def probe_status(connection: socket.socket) -> bytes | None:
+    """The status of a request on this connection, or None if the gateway has closed the connection."""
+    connection.settimeout(SECONDS)
+    try:
+        connection.sendall(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        return connection.recv(4096)[9:12] or None
+    except ConnectionError:
+        return None
+
+
 def test_a_gateway_allows_only_what_its_operator_has_turned_on(network: GatewayNetwork, page: Page, site: str) -> None:
     connect(page, [network.gateway("--gateway-content=pinned")])
     assert page.evaluate(GET) == "invalid_response"
@@ -145,9 +155,25 @@ def test_unread_downloads_of_one_subnet_do_not_fill_the_port(
         assert page.evaluate(PUT) == "ok"
 
 
+@pytest.mark.long
+def test_one_subnet_gets_a_quarter_of_the_connections(network: GatewayNetwork, page: Page) -> None:
+    gateway = network.gateway()
+    host, port = gateway.gateway.split(":")
+
+    with ExitStack() as stack:
+        with machine_without_udp(network.lab, "connector").entered():
+            connections = [stack.enter_context(socket.create_connection((host, int(port)))) for _ in range(520)]
+
+        statuses = Counter(probe_status(connection) for connection in connections)
+        assert statuses[None] == 8, statuses
+
+        connect(page, [gateway])
+        assert page.evaluate(PUT) == "ok"
+
+
 # The attacks of one subnet share its limits, so all attacks together would mostly block each other.
 @pytest.mark.long
-@pytest.mark.parametrize("attacks", ["waits replays", "watches", "idle trickling", "reads writes replays"])
+@pytest.mark.parametrize("attacks", ["waits replays", "watches", "trickling idle", "pings", "reads writes replays"])
 def test_a_flood_from_one_subnet_does_not_fail_another(network: GatewayNetwork, page: Page, attacks: str) -> None:
     gateway = network.gateway()
     connect(page, [gateway])

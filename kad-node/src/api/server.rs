@@ -1,7 +1,7 @@
 //! Accepts HTTP connections. Unlike `axum::serve`, it limits their number and closes silent
 //! connections.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -87,11 +87,6 @@ impl Connection {
         self.peer.is_some()
     }
 
-    fn source(&self) -> Source {
-        self.peer
-            .map_or(Source::UNKNOWN, |peer| Source::of_client(peer.ip()))
-    }
-
     fn is_idle(&self) -> bool {
         Arc::strong_count(&self.closing) <= Self::IDLE_CLONES
     }
@@ -105,16 +100,27 @@ impl<S: Sync> FromRequestParts<S> for Connection {
     }
 }
 
+/// An open connection of a listener.
+struct OpenConnection {
+    connection: Connection,
+    source: Source,
+    task: AbortHandle,
+    accepted: Instant,
+}
+
 /// Serves HTTP/1.1 until the future is dropped, which closes all connections except tunnels.
 ///
 /// A client must send its headers within 8 s. A listener accepts up to 2,048 connections, or 3/8 of
 /// the process's open file limit if that is lower. At the limit, the subnet with the most idle
-/// connections loses its oldest idle connection.
+/// connections loses the older half of them.
+///
+/// A public subnet (IPv4 /24, IPv6 /48) gets a quarter of the limit, and its further connections
+/// are closed immediately. So a reverse proxy should connect from a loopback or private address.
 pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
     let listener = listener.into();
     let mut tasks = JoinSet::new();
     let limit = connection_limit();
-    let mut open: VecDeque<(Connection, AbortHandle, Instant)> = VecDeque::new();
+    let mut open: Vec<OpenConnection> = Vec::new();
 
     loop {
         let accepted = if open.len() < limit {
@@ -130,19 +136,26 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
                 tracing::error!(%error, "the task of an HTTP connection has panicked");
             }
         }
-        open.retain(|(_, task, _)| !task.is_finished());
+        open.retain(|open| !open.task.is_finished());
 
         match accepted {
             Some(Ok((stream, peer))) => {
+                let source = peer.map_or(Source::UNKNOWN, |peer| Source::of_client(peer.ip()));
+                if has_reached_quota(&open, source, limit) {
+                    tracing::debug!(?peer, "a subnet has its quota of HTTP connections");
+                    continue;
+                }
+
                 let connection = Connection {
                     closing: Arc::default(),
                     peer,
                 };
-                open.push_back((
-                    connection.clone(),
-                    tasks.spawn(serve_connection(stream, connection, router.clone())),
-                    Instant::now(),
-                ));
+                open.push(OpenConnection {
+                    connection: connection.clone(),
+                    source,
+                    task: tasks.spawn(serve_connection(stream, connection, router.clone())),
+                    accepted: Instant::now(),
+                });
                 continue;
             }
             Some(Err(error)) => tracing::debug!(%error, "an HTTP connection could not be accepted"),
@@ -150,24 +163,46 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
             None => tracing::debug!("a listener has its {limit} HTTP connections"),
         }
 
-        // The limit is reached, or `accept` has failed. Make room by closing an idle connection, or
-        // wait if there is none.
-        let now = Instant::now();
-        let mut idle = Vec::new();
-        for (connection, task, accepted) in &open {
-            if connection.is_idle() {
-                let age = now - *accepted;
-                idle.push(((task, age), connection.source(), age));
-            }
+        // The limit is reached, or `accept` has failed. Make room by closing idle connections, or
+        // wait if there are none.
+        let closed = close_idle_connections(&open);
+        for _ in 0..closed {
+            tasks.join_next().await;
         }
-        match eviction_victim(idle.into_iter()).filter(|(_, age)| *age >= MIN_IDLE_AGE) {
-            Some((task, _)) => {
-                task.abort();
-                tasks.join_next().await;
-            }
-            None => sleep(FULL_DELAY).await,
+        if closed == 0 {
+            sleep(FULL_DELAY).await;
         }
     }
+}
+
+/// Whether a public subnet has a quarter of the listener's connections. Other addresses have no
+/// quota, because a reverse proxy or an application server carries the requests of many clients.
+fn has_reached_quota(open: &[OpenConnection], source: Source, limit: usize) -> bool {
+    let of_source = open.iter().filter(|open| open.source == source);
+    source.to_subnet().is_some() && of_source.count() >= limit.div_ceil(4)
+}
+
+/// Closes the older half of the idle connections of the subnet that has the most, and returns their
+/// number. Closing one at a time would be slower than a flood that opens them again.
+fn close_idle_connections(open: &[OpenConnection]) -> usize {
+    let idle = Vec::from_iter(open.iter().filter(|open| open.connection.is_idle()));
+    let ranked = idle
+        .iter()
+        .map(|open| (open.source, open.source, Reverse(open.accepted)));
+    let Some(victim) = eviction_victim(ranked) else {
+        return 0;
+    };
+
+    // `open` is in the order of acceptance.
+    let mut closing = idle;
+    closing.retain(|open| open.source == victim);
+    closing.truncate(closing.len().div_ceil(2));
+    closing.retain(|open| open.accepted.elapsed() >= MIN_IDLE_AGE);
+
+    for open in &closing {
+        open.task.abort();
+    }
+    closing.len()
 }
 
 async fn serve_connection(stream: Stream, connection: Connection, router: Router) {
