@@ -77,13 +77,13 @@ export class Gateway {
         throw cause;
       }
 
-      // Browsers report a refused origin and a refused connection alike.
-      const originHint = isBrowser()
-        ? "check the URL, and that the gateway allows this origin with --gateway-dht"
+      // Browsers report a blocked request and a refused connection alike.
+      const browserHint = isBrowser()
+        ? "check the URL, and that the gateway is running; an HTTPS page needs an https: gateway"
         : undefined;
       throw new KadError("connection_failed", "cannot reach the gateway", {
         cause,
-        hint: this.#pathHint() ?? originHint,
+        hint: this.#pathHint() ?? browserHint,
         maySpread: true,
       });
     }
@@ -112,7 +112,8 @@ export class Gateway {
 
     if (isErrorCode(problem.code)) {
       code = problem.code;
-      hint = toText(problem.hint);
+      // The hints for server errors name flags of the CLI, which a page does not have.
+      hint = isServerError ? undefined : toText(problem.hint);
     }
     if (status === 404 || status === 405) {
       hint = this.#pathHint() ?? hint;

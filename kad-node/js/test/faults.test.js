@@ -139,3 +139,58 @@ test("the successor of the greatest valid version of a pair is not from the futu
   const { version } = await dht.put("city", "Rome");
   assert.ok(hostile.version < version && version <= limit());
 });
+
+/** Signs a version of the first stored pair that no holder has. */
+async function inventPair(network, fields) {
+  const draft = { ...network.log[0], ...fields };
+  return buildSigned(draft, await Keypair.generate(), resolveNetwork());
+}
+
+test("a gateway that invents a newer pair does not outrun a slower honest gateway", async (t) => {
+  const network = new FakeNetwork(t);
+  const dht = network.client();
+  await dht.put("city", "Paris");
+
+  const [faulty, , slow] = network.gateways;
+  let invented = network.log[0];
+  faulty.fault = async (kind) => {
+    if (kind !== STORE) {
+      return values([invented]);
+    }
+    invented = await inventPair(network, { version: invented.version + 10_000_000n });
+    return verdict(2, invented.version);
+  };
+  slow.fault = () => sleep(100);
+
+  await dht.put("city", "Rome");
+  assert.equal(network.log.length, 2);
+});
+
+test("a pair that only the client's clock accepts blocks no write", async (t) => {
+  const network = new FakeNetwork(t);
+  await network.client().put("city", "Paris");
+  network.shiftClientClock(20);
+  const invented = await inventPair(network, { version: (unixNow() + 590n) * 1_000_000n });
+
+  const [faulty, ...honest] = network.gateways;
+  honest.forEach((gateway) => (gateway.fault = () => sleep(20)));
+  faulty.fault = (kind) => {
+    if (kind === PING) {
+      return pong(unixNow());
+    }
+    return kind === FIND_VALUE ? values([invented]) : undefined;
+  };
+
+  const { version } = await network.client().put("city", "Rome");
+  assert.ok(version < invented.version);
+});
+
+test("a gateway cannot end an immutable value by its remaining TTL", async (t) => {
+  const network = new FakeNetwork(t);
+  const dht = network.client();
+  const { key } = await dht.immutable.put("hello");
+
+  network.setFaults(hang);
+  network.gateways[0].fault = () => values(network.log, { remaining: 0 });
+  assert.equal((await dht.immutable.get(key)).text(), "hello");
+});

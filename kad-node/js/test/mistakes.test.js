@@ -72,12 +72,12 @@ test("only browsers with http: gateways get the hint about 6 connections", async
   await assert.rejects(get(), { hint: /timeout/ });
 });
 
-test("only browsers get the hint about the origin", async (t) => {
+test("only browsers get the hint about HTTPS", async (t) => {
   const network = new FakeNetwork(t);
   network.setFaults(refuseConnection);
   await assert.rejects(network.client().get("key"), { hint: /is running/ });
   imitateBrowser(t);
-  await assert.rejects(network.client().get("key"), { hint: /origin/ });
+  await assert.rejects(network.client().get("key"), { hint: /HTTPS page/ });
 });
 
 test("a URL that ends in /dht gets a hint if it fails", async (t) => {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { abortable, sleep } from "../dist/async.js";
 import { compare, concat, equal } from "../dist/bytes.js";
 import { Client } from "../dist/index.js";
-import { parseRecord } from "../dist/record/layout.js";
+import { Kind, parseRecord } from "../dist/record/layout.js";
 import { RecordSet } from "../dist/record/precedence.js";
 import { encodeBytes, encodeInteger, encodeOption, Reader } from "../dist/wire/bincode.js";
 
@@ -13,6 +13,7 @@ export const FIND_VALUE = 0x03;
 export const STORE = 0x04;
 export const WATCH = 0x10;
 
+const FROM_THE_FUTURE = 8;
 const PAGE_SIZE = 2;
 /** The gateways keep the real time while a test changes the client's clock. */
 const realNow = Date.now;
@@ -22,8 +23,8 @@ function answer(kind, flags, ...fields) {
   return new Response(concat(Uint8Array.of(1, kind | 0x80, flags), ...body, Uint8Array.of(0)));
 }
 
-export function values(records, { coverage = 0, next } = {}) {
-  const found = records.flatMap(({ bytes }) => [0, 3600, encodeBytes(bytes)]);
+export function values(records, { coverage = 0, next, remaining = 3600 } = {}) {
+  const found = records.flatMap(({ bytes }) => [0, remaining, encodeBytes(bytes)]);
   return answer(
     FIND_VALUE,
     coverage,
@@ -147,6 +148,10 @@ export class FakeNetwork {
     reader.integer(); // remaining
     const record = parseRecord(reader.bytes());
     const expected = reader.option(() => reader.integer());
+
+    if (record.kind === Kind.pair && record.version / 1_000_000n > realNow() / 1000 + 600) {
+      return verdict(5, FROM_THE_FUTURE);
+    }
 
     const held = this.#held(record);
     const current = held.sorted().find(({ subkey }) => equal(subkey, record.subkey));

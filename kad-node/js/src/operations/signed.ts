@@ -48,7 +48,7 @@ export class SignedRecords {
     this.#watches = watches;
   }
 
-  /** Writes up to 64 KiB as this client. A version never expires before its predecessor. */
+  /** Writes up to 64 KiB as this client. It outlives the version that the client has read. */
   async put(name: Data, value: Data, options: PutOptions & Condition = {}): Promise<Stored> {
     checkOptions(options, ["ttl", "expected", "signal"]);
     return this.#write(name, checkValue(Kind.signed, value, this.#context.network), options);

@@ -1,6 +1,6 @@
 /** Reads the records of a key from one gateway, and verifies them. */
 
-import { compare, equal, min } from "../bytes.js";
+import { compare, equal } from "../bytes.js";
 import { KadError } from "../error.js";
 import type { Gateway } from "../gateway.js";
 import type { Network } from "../network.js";
@@ -89,7 +89,8 @@ async function addRecord(
   let record: KadRecord | undefined;
 
   try {
-    record = parseRecord(found.bytes, now + min(found.remaining, network.maxTtl));
+    // The remaining TTL of an immutable value is not signed, so a gateway could end the value early.
+    record = parseRecord(found.bytes, now + network.maxTtl);
     if (record.kind !== target.kind || !equal(record.key, target.key)) {
       throw new RecordError("wrong_key");
     }

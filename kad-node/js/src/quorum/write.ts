@@ -3,6 +3,7 @@
 import { backoff, sleep } from "../async.js";
 import { toHex } from "../bytes.js";
 import { KadError } from "../error.js";
+import { RecordError } from "../record/error.js";
 import { isTyped, Kind, type KadRecord } from "../record/layout.js";
 import { precedence } from "../record/precedence.js";
 import type { Options, Stored } from "../results.js";
@@ -80,7 +81,10 @@ async function writeLocked(context: Context, plan: Write, deadline: Deadline): P
     const mayOutbid = expected === undefined && !isTyped(target.kind) && outbids < MAX_OUTBIDS;
     const pause = backoff(outbids, MAX_OUTBID_PAUSE_MS);
     const winner = provenWinner(failures);
-    if (!mayOutbid || !winner || performance.now() + pause >= deadline.time) {
+    // One gateway can invent a pair with dates that only this device's clock accepts. The next
+    // attempt ignores that predecessor. If a real one is newer, it then appears as the winner.
+    const isMisled = target.kind === Kind.pair && previous && failures.some(refusesDates);
+    if (!mayOutbid || !(winner || isMisled) || performance.now() + pause >= deadline.time) {
       const maySpread = outbids > 0 || answers.length > 0 || failures.some(mayHaveStored);
       throw summarize(failures, maySpread);
     }
@@ -135,11 +139,11 @@ function judge({ answers, failures, pending }: Tally<void>, majority: number): P
     return "decided";
   }
 
-  // A concurrent writer can split the verdicts of honest gateways. Its record settles the round,
-  // so the write does not wait for a gateway that may hang.
+  // A concurrent writer can split the verdicts of honest gateways, so the write does not wait long
+  // for a gateway that may hang. It does wait briefly, because one gateway can invent a newer pair.
   const conflicts = failures.filter(({ error }) => error instanceof Conflict);
   if (answers.length + conflicts.length >= majority && provenWinner(conflicts)) {
-    return "decided";
+    return conflicts.length >= majority ? "decided" : "closing";
   }
 
   // After a failure, the remaining verdicts still show whether the record may spread.
@@ -151,6 +155,10 @@ function provenWinner(failures: Failure[]): KadRecord | undefined {
     error instanceof Conflict && error.winner ? [error.winner] : [],
   );
   return winners.sort(precedence).at(-1);
+}
+
+function refusesDates({ error }: Failure): boolean {
+  return error instanceof RecordError && ["from_the_future", "bad_ttl"].includes(error.reason);
 }
 
 function mayHaveStored({ error }: Failure): boolean {

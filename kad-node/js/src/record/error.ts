@@ -16,7 +16,7 @@ const REASONS = {
   denied: ["denied", "the node's policy denies the record"],
   postponed: ["unavailable", "the node cannot validate the record yet"],
   invalid: ["invalid_record", "the record is not valid for its type"],
-  permanent: ["forbidden", "a gateway cannot replace a permanent pair of a cluster"],
+  permanent: ["forbidden", "a gateway cannot replace a permanent pair or deletion of a cluster"],
 } satisfies Record<string, [ErrorCode, string]>;
 
 type Reason = keyof typeof REASONS;
