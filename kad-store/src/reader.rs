@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::protocol::Coverage;
 use kad_core::record::{RawRecord, Slot};
@@ -31,6 +32,8 @@ pub(crate) struct Shared {
     /// The hashes of all records.
     pub(crate) index: RwLock<Index>,
     pub(crate) overflows: RwLock<Overflows>,
+    /// Whether the store may refuse a new record for lack of space, as of its last flush.
+    pub(crate) is_full: AtomicBool,
     /// [`Limits::max_subkeys`](crate::Limits::max_subkeys).
     pub(crate) max_subkeys: u32,
 }
@@ -195,11 +198,16 @@ impl Reader {
         self.0.index().has_value(prefix)
     }
 
-    /// [`Coverage::Partial`] for a key with an [overflow](Self::has_overflow), else
-    /// [`Coverage::Full`].
+    /// [`Coverage::Partial`] for a key with an [overflow](Self::has_overflow), and for a pair or a
+    /// signed record that a full store lacks. Otherwise [`Coverage::Full`].
     #[must_use]
     pub fn coverage(&self, key: Key, kind: Kind, now: UnixTime) -> Coverage {
-        if self.has_overflow(key, kind, now) {
+        // Repair sends a full store no new records, so it has not refused each record that it lacks.
+        let may_lack_record = matches!(kind, Kind::KeyValue | Kind::Signed)
+            && self.0.is_full.load(Ordering::Relaxed)
+            && !self.may_hold(key);
+
+        if may_lack_record || self.has_overflow(key, kind, now) {
             Coverage::Partial
         } else {
             Coverage::Full

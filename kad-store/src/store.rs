@@ -25,6 +25,7 @@ mod totals;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use kad_core::driver::Origin;
@@ -199,6 +200,7 @@ impl Store {
             tables: RwLock::new(Some(tables.clone())),
             index: RwLock::default(),
             overflows: RwLock::default(),
+            is_full: AtomicBool::new(false),
             max_subkeys: limits.max_subkeys,
         };
         let mut store = Self {
@@ -226,6 +228,7 @@ impl Store {
         };
 
         store.load()?;
+        store.publish_fullness();
         Ok(store)
     }
 
@@ -257,8 +260,9 @@ impl Store {
 
     /// Sets by how much the store may still grow on its disk. Each admitted record reduces the
     /// budget.
-    pub const fn set_disk_budget(&mut self, budget: DiskBudget) {
+    pub fn set_disk_budget(&mut self, budget: DiskBudget) {
         self.disk = budget;
+        self.publish_fullness();
     }
 
     /// Stores a record if [`put_status`] and the [`Limits`] allow it. Later puts see it
@@ -751,6 +755,8 @@ impl Store {
                 self.uncertain.insert(slot, changed.before);
             }
         }
+
+        self.publish_fullness();
         committed
     }
 

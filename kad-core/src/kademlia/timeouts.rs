@@ -2,8 +2,8 @@
 //! finally the peer counts as failed.
 //!
 //! A request that is queued for the uplink of this node has no deadline until it was sent: the
-//! delay says nothing about its peer. A write never continues without a peer that no other can
-//! replace.
+//! delay says nothing about its peer. A write, or a read that lacks its quorum, never continues
+//! without a peer that no other can replace.
 //!
 //! ```text
 //!   sent ──► hedged ──────────────────► abandoned ─────────► timed out: the peer is down

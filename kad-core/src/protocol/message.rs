@@ -362,7 +362,7 @@ impl<A, R> Response<A, R> {
 pub enum Coverage {
     /// The node knows of no further record under the key.
     Full,
-    /// The node had no space for a subkey or for a newer version, which the next nodes may hold.
+    /// The node had no space for a record, a subkey or a newer version, which the next nodes may hold.
     Partial,
     /// The node has not finished its first repair, so it may lack earlier records.
     Joining,

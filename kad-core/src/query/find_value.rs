@@ -690,6 +690,18 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         }
     }
 
+    /// A read of the application waits for a late peer as a write does, until it has a quorum of
+    /// reliable answers. The empty answers of full and of joining nodes must not outrun a holder.
+    fn can_replace_peer(&self, peer: NodeId, lookup: Option<&Lookup<A>>) -> bool {
+        let Some(lookup) = lookup else {
+            return true;
+        };
+        self.policy.operation.is_none()
+            || lookup.can_replace(peer, self.policy.k)
+            || self.has_enough_holders(lookup)
+            || self.has_reliable_quorum(lookup)
+    }
+
     fn voters(&mut self) -> Option<&mut Voters> {
         Some(&mut self.voters)
     }

@@ -4,6 +4,8 @@
 //! subnet. A record with a subkey also has to fit within the subkey limit of its key. A full store
 //! refuses new records instead of evicting live records.
 
+use std::sync::atomic::Ordering;
+
 use kad_core::limits::{Quotas, Source};
 use kad_core::record::{MAX_RECORD, ReplicaClass, Slot};
 use kad_core::{Kind, Subkey, Verdict};
@@ -77,6 +79,12 @@ impl Store {
     pub(super) fn admit_large_value(&self, source: Source) -> Result<(), Full> {
         let bytes = (self.limits.max_bytes / 16).clamp(MIN_COUNTED_BYTES, MAX_RECORD as u64);
         self.admit_growth(Kind::Immutable, source, bytes, bytes)
+    }
+
+    /// Notifies the readers whether the store is full, which they report in their coverage.
+    pub(super) fn publish_fullness(&self) {
+        let is_full = self.admit_large_value(Source::UNKNOWN).is_err();
+        self.shared.is_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Checks whether `new` fits in place of `before`, the slot's current and possibly expired

@@ -128,6 +128,84 @@ impl Transport for Stalling {
     }
 }
 
+/// Starts servers at a round trip of 1 ms, which stall while the returned lock is taken.
+async fn stalling_servers(network: &Network, count: u8, builder: &Builder) -> Arc<RwLock<()>> {
+    let latency = Duration::from_micros(500);
+    network.set_latency(latency..=latency);
+
+    let lock = Arc::new(RwLock::new(()));
+    for host in 1..=count {
+        let wrap = |transport| Stalling(transport, lock.clone());
+        let server = network.spawn_wrapped(address(host), builder.clone(), wrap);
+        server.await.unwrap();
+    }
+    network.sleep(MINUTE).await;
+    lock
+}
+
+/// Stalls the servers for the first 1.5 s of an operation.
+async fn during_stall<T>(lock: &RwLock<()>, operation: impl IntoFuture<Output = T>) -> T {
+    let stalled = lock.write().await;
+    let stalling = async {
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        drop(stalled);
+    };
+    tokio::join!(stalling, operation.into_future()).1
+}
+
+#[test]
+fn a_read_waits_for_the_stalled_holders_that_its_quorum_needs() {
+    for kind in KINDS {
+        for servers in [1, 3, 7] {
+            testing::run(1, async |network| {
+                let builder = Node::builder().network_kind(kind).bootstrap(address(1));
+                let lock = stalling_servers(&network, servers, &builder).await;
+
+                // The client learns that responses take a millisecond.
+                let client = network.start(builder.mode(ModePolicy::Client));
+                let client = client.await.unwrap();
+                client.put("city", "Paris").await.unwrap();
+                for _ in 0..50 {
+                    client.get("city").await.unwrap();
+                }
+
+                let pair = during_stall(&lock, client.get("city")).await;
+                let is_confirmed = matches!(&pair, Ok(Some(pair)) if pair.is_confirmed);
+                assert!(is_confirmed, "{kind}, {servers} servers: {pair:?}");
+            });
+        }
+    }
+}
+
+#[test]
+fn the_empty_answers_of_a_full_majority_do_not_outrun_the_holders() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Private] {
+        testing::run(1, async |network| {
+            let builder = Node::builder().network_kind(kind).bootstrap(address(1));
+            let lock = stalling_servers(&network, 2, &builder).await;
+            let writer = network.start(builder.clone().mode(ModePolicy::Client));
+            let writer = writer.await.unwrap();
+            let keys = Vec::from_iter((0..100).map(|number| number.to_string()));
+            for key in &keys {
+                writer.put(key, "v").ttl(DAY).await.unwrap();
+            }
+
+            // Each of the new nodes has space for only a few pairs.
+            let small = builder.max_storage(10_000);
+            let full = network.start_many(3, small).await.unwrap();
+            network.sleep(5 * MINUTE).await;
+            for _ in 0..50 {
+                full[0].get("missing").await.unwrap();
+            }
+
+            let reads = keys.iter().map(|key| full[0].get(key).into_future());
+            for pair in during_stall(&lock, join_all(reads)).await {
+                assert!(matches!(pair, Ok(Some(_))), "{kind}: {pair:?}");
+            }
+        });
+    }
+}
+
 /// Stops six temporary servers while two of the three lasting servers stall.
 async fn hand_over_during_stall(network: Network, kind: NetworkKind, stall: Duration) {
     let builder = with_k(4).network_kind(kind);

@@ -47,7 +47,14 @@ pub(super) async fn of_cluster(node: Node, prefix: Bytes) -> Result<Items, Pairs
 
 async fn read_confirmed(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeError> {
     let _permit = node.inner.bulk_reads.acquire().await;
-    let (found, stats) = match node.find(key, Kind::KeyValue, Read::Quorum, None).await {
+    let mut found = node.find(key, Kind::KeyValue, Read::Quorum, None).await;
+
+    // A node has just listed the key. If a quorum knows nothing of it, only a minority holds it.
+    if matches!(&found, Ok((found, _)) if found.records.is_empty()) {
+        found = node.find(key, Kind::KeyValue, Read::All, None).await;
+    }
+
+    let (found, stats) = match found {
         // The deny list hides a key from reads too.
         Err(NodeError::Denied(_)) => return Ok(None),
         found => found?,
