@@ -352,6 +352,9 @@ impl Store {
         let is_overwritten = slot.kind == Kind::KeyValue
             && matches!(put.origin, Origin::Peer(_) | Origin::ReadRepair(_))
             && old_version.is_some_and(|old| ends_lease(old, put.record));
+        // The lease of a tombstone only keeps older versions away, so a later value does not inherit it.
+        let follows_deletion =
+            old.is_some_and(|old| old.entry.is_tombstone) && !put.record.is_tombstone();
         let is_read_repair =
             is_local && old_version.and_then(RawRecord::author) != put.record.author();
         let replaces_version = old.is_some() && matches!(slot.kind, Kind::Signed | Kind::KeyValue);
@@ -361,7 +364,7 @@ impl Store {
             version,
             origin: put.origin,
             requested: put.record.end(),
-            ends_lease: is_overwritten,
+            ends_lease: is_overwritten || follows_deletion,
         };
         let refusal = self.write(change)?;
 

@@ -178,8 +178,11 @@ impl Model {
             put.expected,
         );
         let ttl = Duration::from_secs(put.record.expiry().secs_since(self.time));
+        if matches!(put.origin, Origin::Republished { .. }) && lease.is_none() {
+            return Verdict::Unchanged;
+        }
+        let lease = lease.filter(|lease| !lease.raw.is_tombstone() || put.record.is_tombstone());
         let (lease_ttl, due, source) = match (put.origin, lease) {
-            (Origin::Republished { .. }, None) => return Verdict::Unchanged,
             (Origin::Peer(_), _) if verdict == Verdict::Unchanged => return verdict,
             (Origin::ReadRepair(_), _) => unreachable!("the model does not read from peers"),
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),

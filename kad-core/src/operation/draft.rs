@@ -179,7 +179,8 @@ pub struct PutOptions {
     /// expires. The TTL must then be at least 10 s. Default false.
     ///
     /// A new version of a leased record stays leased even without this option. Key-value pairs are
-    /// the exception: writing a version that is not republished ends the previous lease.
+    /// the exception: writing a version that is not republished ends the previous lease. A deletion
+    /// ends the lease of any kind.
     pub republish: bool,
     /// The number of acknowledgements that the put needs to succeed. Defaults to the [quorum
     /// rule](crate::quorum).

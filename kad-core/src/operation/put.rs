@@ -306,6 +306,8 @@ impl<A: Address> Put<A> {
             // A writer whose clock is more than `MAX_CLOCK_SKEW` behind would reject the current
             // version as postdated, and so could not outbid it.
             Draft::Pair { .. } => (now, now + self.ttl.min(MAX_CLOCK_SKEW)),
+            // The tombstone of a writer that is far behind would expire before the deleted version.
+            _ if self.record.is_tombstone() => (now, now + self.ttl.min(MAX_CLOCK_SKEW)),
             _ => (now, now + self.ttl),
         };
         (issued - MAX_CLOCK_SKEW..end).contains(&peers_time)
@@ -530,7 +532,7 @@ impl<A: Address> Put<A> {
     fn check(&mut self) -> Step<Written<A>> {
         let purpose = if let Some(client) = self.options.client {
             Check::Client(client)
-        } else if self.takes_lease() || self.replaces_lease() {
+        } else if self.takes_lease() || self.replaces_lease() || self.inherits_lease() {
             Check::Lease
         } else {
             Check::Write
@@ -544,7 +546,10 @@ impl<A: Address> Put<A> {
 
     fn on_checked(&mut self, reply: StoreReply) -> Next<A> {
         self.was_leased = match reply {
-            StoreReply::Checked(Approval::Accepted { is_leased }) => is_leased,
+            StoreReply::Checked(Approval::Accepted { is_leased }) => {
+                self.options.republish |= is_leased && self.inherits_lease();
+                is_leased
+            }
             StoreReply::Checked(Approval::Refused(reason)) => {
                 return Err(PutErrorKind::Denied(reason));
             }
@@ -846,6 +851,13 @@ impl<A: Address> Put<A> {
     fn replaces_lease(&self) -> bool {
         // A client may have replayed the leased version itself.
         self.options.client.is_none() && !self.republishes() && self.record.kind() == Kind::KeyValue
+    }
+
+    /// Whether the new version must take over the lease of its slot, if there is one. If this node is
+    /// not a holder, its store would otherwise republish the old announcement once the new
+    /// announcement has expired. A signed record outlives its predecessor, so its lease finds it.
+    const fn inherits_lease(&self) -> bool {
+        matches!(self.draft, Draft::Provider { .. })
     }
 
     /// Returns the result, after ending a lease that the put has replaced or has taken in vain.

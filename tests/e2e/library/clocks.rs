@@ -454,3 +454,19 @@ fn a_majority_whose_clocks_are_behind_acknowledges_no_deletion_that_has_expired(
         );
     });
 }
+
+#[test]
+fn a_writer_whose_clock_is_behind_signs_no_tombstone_that_would_expire_early() {
+    testing::run(13, async |network| {
+        let nodes = start(&network, 3, cluster()).await;
+        let writer = &nodes[0];
+        let topic = topic_key("key");
+        writer.signed().put("key", "value").await.unwrap();
+        writer.providers().announce(topic).await.unwrap();
+
+        network.set_clock_offset(writer, -2 * 86_400);
+        network.sleep(MINUTE).await;
+        assert_names_clock(writer.signed().delete("key").await);
+        assert_names_clock(writer.providers().withdraw(topic).await);
+    });
+}

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use kad_core::{Key, Keypair, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_node::testing::{self, Network};
-use kad_node::{DEFAULT_NETWORK, Node, NodeError};
+use kad_node::{DEFAULT_NETWORK, ModePolicy, Node, NodeError, topic_key};
 use kad_store::{Limits, MIN_COUNTED_BYTES, MemoryBackend, Put, Store};
 
-use crate::support::{HOUR, eventually_within};
+use crate::support::{DAY, HOUR, eventually_within, pass};
 
 /// A node limited to the given number of its leased records, and another that accepts all records.
 async fn pair(network: &Network, own: u64) -> (Node, Node) {
@@ -153,4 +153,54 @@ fn leased_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
             );
         }
     });
+}
+
+/// Returns a reader among three servers, and a further node in this mode.
+async fn reader_and_writer(network: &Network, mode: ModePolicy) -> (Node, Node) {
+    let mut servers = network.start_many(3, Node::builder()).await.unwrap();
+    let writer = network.start(Node::builder().mode(mode)).await.unwrap();
+    (servers.remove(0), writer)
+}
+
+#[test]
+fn a_new_announcement_takes_over_the_lease_whether_or_not_its_writer_is_a_holder() {
+    for mode in [ModePolicy::Server, ModePolicy::Client] {
+        testing::run(1, async |network| {
+            let (reader, writer) = reader_and_writer(&network, mode).await;
+            let topic = topic_key("topic");
+            let announce = |payload| writer.providers().announce(topic).payload(payload);
+            announce("old").ttl(DAY).republish().await.unwrap();
+            announce("new").ttl(HOUR).await.unwrap();
+
+            pass(&network, 2 * DAY).await;
+            let providers = reader.providers().get(topic).await.unwrap();
+            assert_eq!(providers[0].payload, "new", "{mode:?}");
+        });
+    }
+}
+
+#[test]
+fn a_record_that_follows_a_deletion_is_not_republished() {
+    for mode in [ModePolicy::Server, ModePolicy::Client] {
+        testing::run(1, async |network| {
+            let (reader, writer) = reader_and_writer(&network, mode).await;
+            let topic = topic_key("topic");
+            let signed = || writer.signed();
+            let providers = || writer.providers();
+
+            signed().put("name", "first").republish().await.unwrap();
+            signed().delete("name").await.unwrap();
+            signed().put("name", "second").ttl(HOUR).await.unwrap();
+            providers().announce(topic).republish().await.unwrap();
+            providers().withdraw(topic).await.unwrap();
+            providers().announce(topic).ttl(HOUR).await.unwrap();
+
+            // The second version of the signed record lasts as long as the tombstone would have.
+            pass(&network, 9 * DAY).await;
+            let record = reader.signed().get(writer.id(), "name").await.unwrap();
+            assert!(record.is_none(), "{mode:?}: {record:?}");
+            let listed = reader.providers().get(topic).await.unwrap();
+            assert!(listed.is_empty(), "{mode:?}: {listed:?}");
+        });
+    }
 }
