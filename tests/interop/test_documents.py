@@ -89,7 +89,7 @@ def test_ci_runs_the_commands_of_other_shell_blocks() -> None:
 
 @pytest.mark.parametrize("name", ["README.md", *GUIDES])
 def test_each_rust_block_is_a_doctest_or_an_example_that_the_page_starts(name: str) -> None:
-    doctests = (ROOT / "kad-node/src/lib.rs").read_text()
+    doctests = (ROOT / "tests/documents/src/lib.rs").read_text()
     examples = {
         re.sub(r"^//!.*\n|pub\(crate\) ", "", path.read_text(), flags=re.MULTILINE).lstrip(): path.stem
         for path in ROOT.glob("kad-node/examples/*.rs")
@@ -98,7 +98,7 @@ def test_each_rust_block_is_a_doctest_or_an_example_that_the_page_starts(name: s
 
     for info, body in code_blocks(name):
         if info == "rust":
-            assert f'include_str!("../../{name}")' in doctests
+            assert f'include_str!("../../../{name}")' in doctests
         elif info.startswith("rust"):
             assert body in examples, f"this block is not run, and differs from every example:\n{body}"
             assert f"{examples[body]} run " in script
