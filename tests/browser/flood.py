@@ -27,6 +27,7 @@ CONNECTIONS = {
     "watches": 100,
     "waits": 80,
     "trickling": 200,
+    "only_trickling": 500,
     "idle": 2500,
     "pings": 6000,
 }
@@ -90,6 +91,9 @@ class Connection:
             self.writer.write(b"\0")
             await asyncio.wait([response], timeout=1)
         await response
+
+    # Takes nearly all connections of the subnet, so no other attack fits beside it.
+    only_trickling = trickling
 
     async def _watch(self, keys: list[bytes]) -> None:
         """Gets a cursor, and then waits for changes."""

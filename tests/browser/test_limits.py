@@ -173,7 +173,9 @@ def test_one_subnet_gets_a_quarter_of_the_connections(network: GatewayNetwork, p
 
 # The attacks of one subnet share its limits, so all attacks together would mostly block each other.
 @pytest.mark.long
-@pytest.mark.parametrize("attacks", ["waits replays", "watches", "trickling idle", "pings", "reads writes replays"])
+@pytest.mark.parametrize(
+    "attacks", ["waits replays", "watches", "trickling idle", "only_trickling", "pings", "reads writes replays"]
+)
 def test_a_flood_from_one_subnet_does_not_fail_another(network: GatewayNetwork, page: Page, attacks: str) -> None:
     gateway = network.gateway()
     connect(page, [gateway])

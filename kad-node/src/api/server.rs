@@ -46,6 +46,9 @@ const FULL_DELAY: Duration = Duration::from_millis(10);
 /// A younger connection is not idle, as its first request may not have been read yet.
 const MIN_IDLE_AGE: Duration = Duration::from_millis(250);
 
+/// The least time between two warnings about refused connections.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The connections of one listener. Two full listeners leave a quarter of the process's file
 /// descriptors to the store and the transport.
 pub(super) fn connection_limit() -> usize {
@@ -115,12 +118,14 @@ struct OpenConnection {
 /// connections loses the older half of them.
 ///
 /// A public subnet (IPv4 /24, IPv6 /48) gets a quarter of the limit, and its further connections
-/// are closed immediately. So a reverse proxy should connect from a loopback or private address.
+/// are closed immediately, with one warning per minute. So a reverse proxy should connect from a
+/// loopback or private address.
 pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
     let listener = listener.into();
     let mut tasks = JoinSet::new();
     let limit = connection_limit();
     let mut open: Vec<OpenConnection> = Vec::new();
+    let mut next_warning = Instant::now();
 
     loop {
         let accepted = if open.len() < limit {
@@ -142,7 +147,10 @@ pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
             Some(Ok((stream, peer))) => {
                 let source = peer.map_or(Source::UNKNOWN, |peer| Source::of_client(peer.ip()));
                 if has_reached_quota(&open, source, limit) {
-                    tracing::debug!(?peer, "a subnet has its quota of HTTP connections");
+                    if Instant::now() >= next_warning {
+                        next_warning = Instant::now() + WARNING_INTERVAL;
+                        tracing::warn!(?peer, "a subnet exceeds its quota of HTTP connections");
+                    }
                     continue;
                 }
 

@@ -58,7 +58,7 @@ export async function fetchAnswer(
 
     for (const found of page.found) {
       exchange.requireNeeded();
-      bytes += found.bytes.length;
+      bytes += found.length;
       await addRecord(answer, found, target, network);
     }
     if (!page.next) {
@@ -81,7 +81,7 @@ function checkPaging({ found, next }: Page, target: Target, after?: Uint8Array):
 /** Applies the rules for invalid records of protocol.md, "Reading". */
 async function addRecord(
   answer: Answer,
-  found: Page["found"][number],
+  found: Uint8Array,
   target: Target,
   network: Network,
 ): Promise<void> {
@@ -90,7 +90,7 @@ async function addRecord(
 
   try {
     // The remaining TTL of an immutable value is not signed, so a gateway could end the value early.
-    record = parseRecord(found.bytes, now + network.maxTtl);
+    record = parseRecord(found, now + network.maxTtl);
     if (record.kind !== target.kind || !equal(record.key, target.key)) {
       throw new RecordError("wrong_key");
     }

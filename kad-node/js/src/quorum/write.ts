@@ -83,7 +83,9 @@ async function writeLocked(context: Context, plan: Write, deadline: Deadline): P
     const winner = provenWinner(failures);
     // One gateway can invent a pair with dates that only this device's clock accepts. The next
     // attempt ignores that predecessor. If a real one is newer, it then appears as the winner.
-    const isMisled = target.kind === Kind.pair && previous && failures.some(refusesDates);
+    // One gateway can also invent a refusal, so the refusals alone must prevent a majority.
+    const mayAcceptDates = context.gateways.length - failures.filter(refusesDates).length;
+    const isMisled = target.kind === Kind.pair && previous && mayAcceptDates < context.majority;
     if (!mayOutbid || !(winner || isMisled) || performance.now() + pause >= deadline.time) {
       const maySpread = outbids > 0 || answers.length > 0 || failures.some(mayHaveStored);
       throw summarize(failures, maySpread);

@@ -50,7 +50,7 @@ export function filterId({ kind, key }: Filter): string {
 }
 
 export interface Page {
-  found: { remaining: bigint; bytes: Uint8Array }[];
+  found: Uint8Array[];
   next: Uint8Array | undefined;
   isConfirmed: boolean;
   isComplete: boolean;
@@ -90,7 +90,9 @@ export function findValue({ kind, key }: Filter, after?: Uint8Array): Request<Pa
   return request(FIND_VALUE, body, (reader, flags) => {
     const found = reader.list(MAX_RECORDS, () => {
       reader.require(reader.byte() === RECORD);
-      return { remaining: reader.integer(), bytes: reader.bytes() };
+      // Skip the remaining TTL of an immutable value, which is not signed.
+      reader.integer();
+      return reader.bytes();
     });
     const next = reader.option(() => reader.take(KEY_BYTES));
     skipContacts(reader);
