@@ -35,8 +35,12 @@ pub(crate) fn explain_setting(message: &str) -> String {
 }
 
 fn for_old_name(name: &str) -> Option<String> {
-    let (old, new) = RENAMED.iter().find(|(old, _)| *old == name)?;
-    Some(format!("'{old}' is now '{new}'"))
+    Some(format!("'{name}' is now '{}'", new_name(name)?))
+}
+
+fn new_name(name: &str) -> Option<&'static str> {
+    let (_, new) = RENAMED.iter().find(|(old, _)| *old == name)?;
+    Some(new)
 }
 
 /// The hint for an error of clap. `arguments` does not include the name of the binary.
@@ -55,7 +59,8 @@ pub(crate) fn for_usage_error(
         (ErrorKind::UnknownArgument, path) => {
             let flag = context(ContextKind::InvalidArg)?;
             match path {
-                [name] => for_old_name(&flag).or_else(|| for_file_flag(root, name, &flag)),
+                [name] => for_file_flag(root, name, new_name(&flag).unwrap_or(&flag))
+                    .or_else(|| for_old_name(&flag)),
                 _ => for_old_name(&flag),
             }
         }
@@ -84,13 +89,19 @@ fn command_path<'a>(root: &Command, arguments: &'a [String]) -> Vec<&'a str> {
 
 /// The hint for a flag that only the `file` command of the same name takes.
 fn for_file_flag(root: &Command, name: &str, flag: &str) -> Option<String> {
-    let command = root.find_subcommand("file")?.find_subcommand(name)?;
-    command.get_arguments().find(|known| {
+    let for_files = root.find_subcommand("file")?.find_subcommand(name)?;
+    if !has_flag(for_files, flag) || has_flag(root.find_subcommand(name)?, flag) {
+        return None;
+    }
+    Some(format!("{flag} is a flag of 'kad-node file {name}'"))
+}
+
+fn has_flag(command: &Command, flag: &str) -> bool {
+    command.get_arguments().any(|known| {
         let long = known.get_long().map(|long| format!("--{long}"));
         let short = known.get_short().map(|short| format!("-{short}"));
         long.as_deref() == Some(flag) || short.as_deref() == Some(flag)
-    })?;
-    Some(format!("{flag} is a flag of 'kad-node file {name}'"))
+    })
 }
 
 /// The hint for a command that exists deeper in the tree, or under another name.

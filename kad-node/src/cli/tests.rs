@@ -134,6 +134,7 @@ fn an_obviously_wrong_command_gets_a_hint_that_names_the_right_command() {
         ("run --copies 3", "'--replication-factor'"),
         ("file put notes.txt --min-copies 2", "'--quorum'"),
         ("put city Paris --renew", "'--republish'"),
+        ("put city Paris --copies 3", "'kad-node file put'"),
         ("network new family", "'kad-node member init NAME'"),
     ] {
         let hint = hint(wrong).unwrap_or_default();
