@@ -43,6 +43,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
+use self::dial_limits::Dials;
 use self::operations::Operations;
 use self::pongs::OtherKinds;
 use self::slow_subnets::RecentDelays;
@@ -95,6 +96,8 @@ pub struct Kademlia<A> {
     join: Join,
     membership: Membership,
     requests: Requests<A>,
+    /// `None` while no contact is dialled.
+    dials: Option<Box<Dials<A>>>,
     store_ops: Slab<PendingStoreOp<A>>,
     timers: Timers,
     /// The deadline that the driver has; `None` if it has none, or if that has passed.
@@ -145,6 +148,7 @@ impl<A: Address> Kademlia<A> {
             join: Join::default(),
             membership: Membership::default(),
             requests: Slab::new(),
+            dials: None,
             store_ops: Slab::new(),
             timers: Timers::default(),
             deadline: None,

@@ -107,6 +107,8 @@ impl Rules {
 pub struct Record {
     raw: RawRecord,
     key: Key,
+    /// See [`Record::expires_early`].
+    expires_early: bool,
 }
 
 impl Record {
@@ -232,7 +234,11 @@ impl Record {
         })?;
         check_size_and_expiry(&raw, rules, now)?;
         let key = raw.derive_key();
-        Ok(Self { raw, key })
+        Ok(Self {
+            raw,
+            key,
+            expires_early: false,
+        })
     }
 
     fn sign(
@@ -268,7 +274,15 @@ impl Record {
         } else if raw.expiry() > now + rules.max_ttl {
             return Err(RecordError::BadTtl);
         }
-        Ok(Self { raw, key })
+
+        // A writer that outbids another writer may be twice the clock skew behind its version.
+        let written = UnixTime::from_micros(raw.version()) - 2 * MAX_CLOCK_SKEW;
+        let expires_early = raw.kind() == Kind::KeyValue && raw.expiry() < written + rules.max_ttl;
+        Ok(Self {
+            raw,
+            key,
+            expires_early,
+        })
     }
 
     /// Returns this immutable value with a new expiry. A record of another kind contains its
@@ -276,7 +290,13 @@ impl Record {
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
         let raw = self.raw.with_expiry(expiry);
-        Self { raw, key: self.key }
+        Self { raw, ..*self }
+    }
+
+    /// Whether this is a key-value pair that holders would drop before the maximum TTL has passed
+    /// since its version. Its predecessors could be stored again from then on.
+    pub(crate) const fn expires_early(&self) -> bool {
+        self.expires_early
     }
 
     /// The key.

@@ -74,12 +74,13 @@ const FLAG_CLIENT_MODE: u8 = 1;
 const COVERAGE_FLAGS: u8 = 0x0e;
 
 /// The values of these flags. Any other value means [`Coverage::Partial`].
-const COVERAGES: [(u8, Coverage); 5] = [
+const COVERAGES: [(u8, Coverage); 6] = [
     (0x00, Coverage::Full),
     (0x02, Coverage::Partial),
     (0x04, Coverage::Joining),
     (0x06, Coverage::UnknownKind),
     (0x08, Coverage::StoresNothing),
+    (0x0a, Coverage::ClockAhead),
 ];
 
 /// The flags of PONG that hold the kind of network of its sender.

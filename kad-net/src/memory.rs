@@ -54,8 +54,9 @@ use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, Transp
 /// Requests that wait at one node to be accepted. When full, further ones fail with
 /// [`Failure::Busy`].
 ///
-/// Enough if a dozen peers each send a STORE to every holder concurrently.
-pub const INBOX_CAPACITY: usize = 256;
+/// Without jitter, the 256 concurrent queries of a bulk write arrive at the same instant. The inbox
+/// has space for four such writers.
+pub const INBOX_CAPACITY: usize = 1024;
 
 /// Timeout of an unanswered request, as long as that of a QUIC handshake.
 ///

@@ -112,9 +112,11 @@ pub enum Input<A> {
         id: NodeId,
     },
     /// This node no longer admits a peer [fully](crate::Access::Full). The peer leaves the routing
-    /// table and the storing nodes, and a repair replaces its replicas 10 s later. The driver keeps
-    /// it out: requests to it fail with [`Failure::Excluded`], and its own requests are dropped or
-    /// count as requests of a client.
+    /// table, and a repair replaces its replicas 10 s later. The driver keeps it out: requests to it
+    /// fail with [`Failure::Excluded`], and its own requests are dropped or count as requests of a
+    /// client.
+    ///
+    /// In a cluster, the peer counts for quorums until [`Input::Forget`].
     Exclude {
         /// The id of the peer.
         id: NodeId,

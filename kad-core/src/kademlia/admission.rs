@@ -27,7 +27,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::store::{Deferred, PendingStore, PendingStoreOp, Purpose, refuse_permanent};
+use super::store::{Deferred, PendingStore, PendingStoreOp, Purpose, refuse_outside_cluster};
 use super::voters::Records;
 use crate::driver::output::Origin;
 use crate::limits::quotas::is_within_quota;
@@ -41,7 +41,8 @@ use crate::replication::summary::{Fingerprint, MAX_COMPARED, Segment, is_shared_
 use crate::replication::{IncomingOffer, OfferedValue, holders};
 use crate::routing::density::NetworkSize;
 use crate::{
-    Address, Contact, Instant, Key, Kind, NetworkKind, Now, ReplyId, StoreOp, StoreReply, Verdict,
+    Address, Contact, Instant, Key, Kind, NetworkKind, Now, ReplyId, StoreOp, StoreReply, UnixTime,
+    Verdict,
 };
 
 /// A node can be too far from a key only if more than this many times k nodes are expected to be
@@ -146,7 +147,7 @@ impl<A: Address> Kademlia<A> {
         // Only a cluster accepts new permanent pairs. Repairs are exempt, because a private network
         // that used to be a cluster still has permanent pairs to maintain.
         if self.config.network_kind != NetworkKind::Cluster && !is_passed_on {
-            refuse_permanent(&mut entries);
+            refuse_outside_cluster(&mut entries, |record| record.expiry() == UnixTime::NEVER);
         }
 
         let size = self.density().lower_bound();

@@ -208,13 +208,21 @@ impl<A: Address> Kademlia<A> {
 
     /// This node no longer admits a peer fully.
     pub(super) fn exclude(&mut self, id: NodeId) {
-        if self.may_share_records_with(id) {
+        // A cluster keeps pinging its excluded nodes, and these failures need no further repair.
+        let is_cluster = self.config.network_kind == NetworkKind::Cluster;
+        let is_repeated = is_cluster && self.table.get(id).is_none();
+        if !is_repeated && self.may_share_records_with(id) {
             self.repair_after_exclusion();
         }
+
         // A response in flight must not add the peer again.
         self.requests.set_client_mode(id, true);
         self.remove_contact(id);
-        self.forget(id);
+
+        // A machine that bans the rest of its cluster must not become a quorum by itself.
+        if !is_cluster {
+            self.forget(id);
+        }
     }
 
     /// Whether a peer is a storing node, or a contact near enough to hold records of this node.

@@ -11,12 +11,14 @@
 //! limited. If an address has several hosts, for example of both families, each counts. Addresses
 //! outside of global scope have no subnets and no limits.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::num::NonZeroU64;
 
 use super::Kademlia;
 use crate::lookup::Referrers;
 use crate::routing::contact::{HOST, NARROW, Subnets, Width};
+use crate::slab::Handle;
 use crate::{Address, Contact};
 
 /// Contacts of one host that are dialled at a time for one referrer: people run a few nodes on one
@@ -42,20 +44,72 @@ pub(super) enum Dial {
     Never,
 }
 
+/// The requests in flight to which the limits apply, grouped by contact. Thousands of requests may
+/// share a few dials, and each waiting query checks the limits for each of its candidates.
+#[derive(Debug)]
+pub(super) struct Dials<A>(Vec<(Contact<A>, Vec<Handle>)>);
+
+impl<A: Address> Dials<A> {
+    fn position(&self, contact: &Contact<A>) -> Option<usize> {
+        self.0.iter().position(|(other, _)| other == contact)
+    }
+}
+
 impl<A: Address> Kademlia<A> {
+    /// Counts a new request towards the limits, if they apply to its contact.
+    pub(super) fn add_dial(&mut self, contact: &Contact<A>, request: Handle) {
+        if !self.has_dial_limits(contact) {
+            return;
+        }
+
+        let dials = self
+            .dials
+            .get_or_insert_with(|| Box::new(Dials(Vec::new())));
+        match dials.position(contact) {
+            Some(index) => dials.0[index].1.push(request),
+            None => dials.0.push((contact.clone(), alloc::vec![request])),
+        }
+    }
+
+    /// Stops counting a request that has ended.
+    pub(super) fn remove_dial(&mut self, contact: &Contact<A>, request: Handle) {
+        let Some(dials) = &mut self.dials else {
+            return;
+        };
+        let Some(index) = dials.position(contact) else {
+            return;
+        };
+
+        let (_, requests) = &mut dials.0[index];
+        requests.retain(|&other| other != request);
+        if requests.is_empty() {
+            dials.0.swap_remove(index);
+        }
+        if dials.0.is_empty() {
+            self.dials = None;
+        }
+    }
+
+    fn dials(&self) -> &[(Contact<A>, Vec<Handle>)] {
+        self.dials.as_ref().map_or(&[], |dials| &dials.0)
+    }
+
+    /// Whether the limits apply to a contact: it has a public address that it has not proven.
+    fn has_dial_limits(&self, contact: &Contact<A>) -> bool {
+        let hosts = contact.address.all_subnets();
+        hosts.iter().any(Option::is_some) && !self.is_in_table(contact)
+    }
+
     /// Whether a contact may be dialled: it has proven its address, or one of the peers that named
     /// it has not reached a limit.
     pub(super) fn may_dial(&self, contact: &Contact<A>, referrers: Referrers) -> Dial {
-        let hosts = contact.address.all_subnets();
-        if hosts.iter().all(Option::is_none) || self.is_in_table(contact) {
+        if !self.has_dial_limits(contact) {
             return Dial::Now;
         }
 
         // Concurrent requests to one contact share its dial.
-        let is_dialled = self
-            .requests
-            .values()
-            .any(|request| request.contact == *contact);
+        let is_dialled = self.dials().iter().any(|(other, _)| other == contact);
+        let hosts = contact.address.all_subnets();
         let for_referrer = |referrer| {
             let hosts = hosts.iter().flatten();
             hosts
@@ -104,28 +158,27 @@ impl<A: Address> Kademlia<A> {
             return Dial::Now;
         }
 
-        // Count the distinct contacts being dialled in this subnet, and at this host for this
-        // referrer. Stop as soon as a limit is reached, because every waiting query repeats this
-        // scan for each of its candidates.
-        let mut in_subnet = Vec::new();
-        let mut at_host = Vec::new();
-        for request in self.requests.values() {
-            let other = &request.contact;
-            if request.is_connected()
-                || !is_at(&other.address, NARROW)
-                || at_host.contains(&other)
-                || self.is_in_table(other)
-            {
+        // Count the contacts being dialled in this subnet, and at this host for this referrer.
+        let mut in_subnet = 0;
+        let mut at_host = 0;
+        for (other, requests) in self.dials() {
+            if !is_at(&other.address, NARROW) || self.is_in_table(other) {
                 continue;
             }
 
-            if !in_subnet.contains(&other) {
-                in_subnet.push(other);
+            let requests = requests
+                .iter()
+                .filter_map(|&request| self.requests.get(request));
+            let mut dialling = requests.filter(|request| !request.is_connected());
+            if dialling.clone().next().is_some() {
+                in_subnet += 1;
             }
-            if is_referred(request.referrers) && is_at(&other.address, HOST) {
-                at_host.push(other);
+            if is_at(&other.address, HOST) && dialling.any(|request| is_referred(request.referrers))
+            {
+                at_host += 1;
             }
-            if at_host.len() >= MAX_DIALS_PER_HOST || in_subnet.len() >= MAX_DIALS_PER_SUBNET {
+
+            if at_host >= MAX_DIALS_PER_HOST || in_subnet >= MAX_DIALS_PER_SUBNET {
                 return Dial::Later;
             }
         }
@@ -267,6 +320,26 @@ mod tests {
         let over = |output: &Output<_>| matches!(output, Output::Event(event) if event.ended().is_some_and(|ended| ended.query == lookup));
         assert!(out.iter().any(over), "a lookup without a peer to ask ends");
         assert_eq!(dialled(&mut out), []);
+    }
+
+    #[test]
+    fn a_dial_ends_also_if_the_transport_has_verified_another_address() {
+        let (mut machine, mut out) = answered(vec![contact(1, (VICTIM, 2001))]);
+        let [id] = dialled(&mut out)[..] else {
+            panic!("one contact is dialled")
+        };
+        assert_eq!(machine.dials().len(), 1);
+
+        let address = SocketAddr::from(([198, 19, 0, 1], 4000));
+        machine.handle(now(2), Input::AddressVerified { id, address }, &mut out);
+        let failure = crate::protocol::message::Failure::Unreachable;
+        machine.handle(now(3), Input::Failure { id, failure }, &mut out);
+        assert!(
+            machine
+                .dials()
+                .iter()
+                .all(|(other, _)| other.id.to_limbs()[0] != 1 << 32)
+        );
     }
 
     /// A node of both families.

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use crate::clocks::{Clocks, PINGS_AT_ONCE};
 use crate::query::{SingleRequest, Task};
+use crate::record::MAX_CLOCK_SKEW;
 use crate::replication::holders::{self, sort_holders};
 use crate::replication::storing_nodes::StoringNodes;
 use crate::{Address, Contact, Event, Instant, NetworkKind, NodeId, UnixTime};
@@ -104,6 +105,12 @@ impl<A: Address> Kademlia<A> {
     /// The offset of the clocks of the contacts in seconds, if enough of them are known.
     pub(super) fn clock_offset(&self) -> Option<i64> {
         self.clocks.offset(self.now, self.table.len())
+    }
+
+    /// Whether the wall clock is more than [`MAX_CLOCK_SKEW`] ahead of the clocks of the contacts.
+    pub(super) fn is_clock_ahead(&self) -> bool {
+        let limit = MAX_CLOCK_SKEW.as_secs().cast_signed();
+        self.clock_offset().is_some_and(|offset| offset < -limit)
     }
 
     /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn

@@ -107,6 +107,7 @@ impl<A: Address> Kademlia<A> {
         });
         self.set_request_timer(handle);
         self.measure_delay(handle);
+        self.add_dial(&contact, handle);
 
         if let Some(query) = query.and_then(|query| self.queries.get_mut(query)) {
             query.requests.push(handle);
@@ -125,9 +126,16 @@ impl<A: Address> Kademlia<A> {
     /// The transport has proven the address of a peer, which replaces the one that other peers have
     /// named.
     pub(super) fn on_address_verified(&mut self, handle: Handle, address: A) {
-        if let Some(request) = self.requests.get_mut(handle) {
-            request.contact.address = address;
-        }
+        let Some(request) = self.requests.get_mut(handle) else {
+            return;
+        };
+        let named = request.contact.clone();
+        request.contact.address = address;
+        let verified = request.contact.clone();
+
+        // The dial limits group requests by their address.
+        self.remove_dial(&named, handle);
+        self.add_dial(&verified, handle);
     }
 
     pub(super) fn on_response(
@@ -346,6 +354,7 @@ impl<A: Address> Kademlia<A> {
     fn take_request(&mut self, handle: Handle) -> Option<PendingRequest<A>> {
         self.measure_source(handle);
         let request = self.requests.remove(handle)?;
+        self.remove_dial(&request.contact, handle);
         self.timers.clear(Timer::Request(handle));
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
             query.requests.retain(|&other| other != handle);

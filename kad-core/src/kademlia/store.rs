@@ -15,8 +15,8 @@ use crate::record::{REDATED_VERSION, Slot};
 use crate::replication::EXPIRY_INTERVAL;
 use crate::slab::Handle;
 use crate::{
-    Address, Contact, Duration, Instant, Key, Kind, NetworkKind, Output, QueryId, RecordError,
-    ReplyId, StoreId, StoreOp, StoreReply, UnixTime, Verdict,
+    Address, Contact, Duration, Instant, Key, Kind, NetworkKind, Output, QueryId, Record,
+    RecordError, ReplyId, StoreId, StoreOp, StoreReply, UnixTime, Verdict,
 };
 
 /// The maximum number of unanswered operations to fail in one pass. The rest fail a minute later.
@@ -109,9 +109,12 @@ impl<A: Address> Kademlia<A> {
         mut entries: Vec<StoreEntry>,
         origin: Origin,
     ) {
-        // Untrusted peers must not be able to occupy space permanently.
+        // Untrusted peers must not be able to occupy space permanently, or to replace a tombstone
+        // with a version that soon makes way for the deleted value.
         if self.config.network_kind == NetworkKind::Open {
-            refuse_permanent(&mut entries);
+            refuse_outside_cluster(&mut entries, |record| {
+                record.expiry() == UnixTime::NEVER || record.expires_early()
+            });
         }
 
         // Bring the next expiry pass forward if a pair would expire before a regular interval is
@@ -216,14 +219,13 @@ impl<A: Address> Kademlia<A> {
     }
 }
 
-/// Refuses the entries whose records never expire.
-pub(super) fn refuse_permanent(entries: &mut [StoreEntry]) {
+/// Refuses the entries whose records only a cluster may store.
+pub(super) fn refuse_outside_cluster(
+    entries: &mut [StoreEntry],
+    needs_cluster: fn(&Record) -> bool,
+) {
     for entry in entries {
-        if entry
-            .record
-            .as_ref()
-            .is_ok_and(|record| record.expiry() == UnixTime::NEVER)
-        {
+        if entry.record.as_ref().is_ok_and(needs_cluster) {
             entry.refuse(RecordError::NotACluster);
         }
     }

@@ -228,6 +228,8 @@ impl<A: Address> Kademlia<A> {
         } else if class.optional_kind().is_some() && !self.config.optional_classes.contains(&class)
         {
             Coverage::UnknownKind
+        } else if self.is_clock_ahead() {
+            Coverage::ClockAhead
         } else if self.join.records == Records::Fetching {
             Coverage::Joining
         } else {

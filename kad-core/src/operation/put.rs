@@ -605,17 +605,17 @@ impl<A: Address> Put<A> {
             return self.read_and_retry(cx);
         }
 
-        // Only a cluster accepts pairs that never expire. Fall back to an expiring version if at
-        // least half of the holders say that they are not a cluster. With fewer refusals the
-        // majority may be a cluster, whose absent nodes could bring back an older, permanent
-        // version after the new version has expired.
+        // Only a cluster accepts pairs with any expiry. Fall back to the maximum TTL if at least
+        // half of the holders say that they are not a cluster. With fewer refusals the majority may
+        // be a cluster, whose absent nodes could bring back an older, permanent version after the
+        // new version has expired.
         let refusal = Verdict::Refused(RecordError::NotACluster);
         let refusals = stored
             .refusals()
             .filter(|&verdict| verdict == refusal)
             .count();
         let is_permanence_refused = 2 * refusals >= stored.count.replication_factor.max(1);
-        if self.record.expiry() == UnixTime::NEVER
+        if (self.is_in_cluster || self.record.expiry() == UnixTime::NEVER)
             && matches!(self.draft, Draft::Pair { .. })
             && is_permanence_refused
             && !stored.is_contested

@@ -370,6 +370,9 @@ pub enum Coverage {
     UnknownKind,
     /// The node stores nothing for others.
     StoresNothing,
+    /// The clock of the node is more than ten minutes ahead of its contacts, so it may omit records
+    /// that have not expired.
+    ClockAhead,
     /// The driver of the requester has removed a record that it cannot validate yet. Peers do not
     /// send this value.
     #[cfg_attr(feature = "serde", serde(skip))]

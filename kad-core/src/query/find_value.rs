@@ -204,7 +204,31 @@ impl<A: Address> FindValueTask<A> {
         wants_records || self.shortfall(lookup).is_some()
     }
 
+    /// Whether further pages are of no use.
     fn has_enough_subkeys(&self) -> bool {
+        self.has_reached_limit() && !self.may_be_crowded_out()
+    }
+
+    /// Whether most subkeys are from a single subnet, which may have made them up, while holders in
+    /// other subnets have further pages.
+    fn may_be_crowded_out(&self) -> bool {
+        if self.policy.kind.is_trusted() {
+            return false;
+        }
+        let Some(dominant) = self.versions.dominant_source() else {
+            return false;
+        };
+
+        let waiting = self.pages.iter().map(|(holder, _)| holder);
+        let reading = self
+            .reading
+            .iter()
+            .filter_map(|(id, _)| self.answers.get(id));
+        let mut holders = waiting.chain(reading.map(|(holder, _)| holder));
+        holders.any(|holder| Source::of(holder) != dominant)
+    }
+
+    fn has_reached_limit(&self) -> bool {
         // Providers that withdrew do not count.
         let live = self
             .versions
@@ -280,13 +304,18 @@ impl<A: Address> FindValueTask<A> {
     }
 
     /// Whether each subkey of a successful write was found, if the query has ended by itself.
-    fn is_complete(&self) -> bool {
+    fn is_complete(&self, lookup: &Lookup<A>) -> bool {
+        // Such a quorum has sent all its pages, so the read need not have waited for other holders.
+        let has_quorum = self.read == Read::Quorum
+            && self.policy.quorum.is_none()
+            && self.has_quorum_of_holders(lookup);
+
         let needed = read_quorum(self.policy.k)
             .min(self.holders.len())
             .max(self.unfinished.len().min(1));
         !self.has_overflow()
-            && !self.has_enough_subkeys()
-            && self.finished_holders().count() >= needed
+            && !self.has_reached_limit()
+            && (has_quorum || self.finished_holders().count() >= needed)
     }
 
     /// Whether a write may have succeeded at nodes that have all failed during this read: these are
@@ -376,13 +405,14 @@ impl<A: Address> FindValueTask<A> {
             Found::Digest { .. } => None,
         });
 
+        let source = from.map_or(Source::UNKNOWN, Source::of);
         let mut bytes = 0;
         for found in found {
             let holder = self.add_holder(from, &found);
             if let Found::Record(record) = found {
                 bytes += record.as_bytes().len();
                 let position = self.request.page_position(record.subkey());
-                self.versions.add(position, record, holder);
+                self.versions.add(position, record, holder, source);
             } else {
                 self.versions.add_outdated(holder);
             }
@@ -496,12 +526,17 @@ impl<A: Address> FindValueTask<A> {
             self.shortfall(lookup)
         };
         let is_complete = shortfall.is_none()
-            && self.is_complete()
+            && self.is_complete(lookup)
             && !self.may_have_missed_a_write(lookup)
             && !end.stats.timed_out;
 
+        // The caller keeps only the first providers, which one subnet must not be able to choose.
+        let records = match self.read {
+            Read::Providers(wanted) if wanted < usize::MAX => self.versions.records_by_trust(),
+            _ => self.versions.records().collect(),
+        };
         let is_withdrawn = |record: &Record| kind == Kind::Provider && record.is_tombstone();
-        let (withdrawals, records) = self.versions.records().cloned().partition(is_withdrawn);
+        let (withdrawals, records) = records.into_iter().cloned().partition(is_withdrawn);
         Ok(outcome::Found {
             records,
             withdrawals,

@@ -6,6 +6,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use super::Reason;
 use crate::{Duration, Instant, NodeId};
@@ -28,7 +29,7 @@ pub(crate) struct Membership {
     /// Peers that store nothing, have announced their shutdown, or were forgotten.
     released: VecDeque<NodeId>,
     /// Peers that dropped out of the routing table without notice, and when they did.
-    vanished: VecDeque<(NodeId, Instant)>,
+    vanished: Vec<(NodeId, Instant)>,
     /// The timestamp of the entry most recently evicted from `vanished`.
     last_dropped: Option<Instant>,
 }
@@ -81,9 +82,10 @@ impl Membership {
         }
 
         if self.vanished.len() == MAX_VANISHED {
-            self.last_dropped = self.vanished.pop_front().map(|(_, time)| time);
+            let (_, time) = self.vanished.remove(0);
+            self.last_dropped = Some(time);
         }
-        self.vanished.push_back((id, now));
+        self.vanished.push((id, now));
     }
 
     /// The reason to believe that there are storing nodes outside the routing table, if any.
@@ -92,7 +94,7 @@ impl Membership {
         is_contact: impl Fn(NodeId) -> bool,
         now: Instant,
     ) -> Option<Reason> {
-        let last_vanished = self.vanished.back().map(|&(_, time)| time);
+        let last_vanished = self.vanished.last().map(|&(_, time)| time);
         let is_recent = |time| now.since(time) < VANISHED_FOR;
         if last_vanished.or(self.last_dropped).is_some_and(is_recent) {
             return Some(Reason::PeersLost);

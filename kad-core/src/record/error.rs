@@ -38,7 +38,8 @@ pub enum RecordError {
     /// The [check](super::RecordType::check) of its type has failed for this reason. Messages do not
     /// carry the reason, so it is empty in the verdict of a peer.
     Invalid(#[cfg_attr(feature = "serde", serde(skip))] &'static str),
-    /// The key-value pair never expires, and the node is not part of a cluster.
+    /// The node is not part of a cluster, and the key-value pair never expires. An open network also
+    /// refuses a pair that holders would drop before the maximum TTL.
     NotACluster,
 }
 

@@ -170,6 +170,7 @@ impl Choices<'_> {
             Coverage::Joining,
             Coverage::UnknownKind,
             Coverage::StoresNothing,
+            Coverage::ClockAhead,
             Coverage::Postponed,
         ];
         rare.get(self.below(15)).copied().unwrap_or(Coverage::Full)

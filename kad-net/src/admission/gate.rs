@@ -330,6 +330,12 @@ impl Gate {
         self.0.state.lock().expelled.contains_key(&self.0.local)
     }
 
+    /// Whether a peer is [expelled](Self::expel).
+    #[must_use]
+    pub fn has_expelled(&self, peer: NodeId) -> bool {
+        self.0.state.lock().expelled.contains_key(&peer)
+    }
+
     /// The notice with which a peer is refused; usually empty.
     pub(crate) fn notice_for(&self, peer: NodeId) -> Bytes {
         let expelled = &self.0.state.lock().expelled;

@@ -28,7 +28,7 @@ pub(crate) const SERVER_NAME: &str = "nkad";
 
 /// The versions of the protocol, newest first. A server chooses the first version that the client
 /// offers too. The list must contain the newest version of the previous release.
-const VERSIONS: &[u32] = &[16];
+const VERSIONS: &[u32] = &[17];
 
 /// Prefixes of the ALPN protocol names of DHT and application connections. The version and the
 /// network follow.

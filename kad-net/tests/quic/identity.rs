@@ -74,7 +74,7 @@ async fn a_node_of_another_network_is_refused_with_that_reason() {
 #[tokio::test]
 async fn a_client_without_a_certificate_is_refused() {
     let a = node(1);
-    let plain = Plain::new(None, &format!("nkad/16/{}", network()));
+    let plain = Plain::new(None, &format!("nkad/17/{}", network()));
     // In TLS 1.3 the client is done first, and is refused a moment later.
     if let Ok(connection) = plain.try_connect(&a).await {
         let reason = soon(connection.closed()).await;
@@ -90,7 +90,7 @@ async fn a_client_without_a_certificate_is_refused() {
 #[tokio::test]
 async fn a_client_with_the_certificate_of_another_key_is_refused() {
     let a = node(1);
-    let alpn = format!("nkad/16/{}", network());
+    let alpn = format!("nkad/17/{}", network());
     for (signer, accepted) in [(3, 0), (2, 1)] {
         let mut plain = Plain::new(None, &alpn);
         let credentials = credentials(&key(2), &key(signer));
@@ -116,7 +116,7 @@ pub(super) fn server_with(credentials: Arc<SingleCertAndKey>) -> quinn::Endpoint
         .unwrap()
         .with_no_client_auth()
         .with_cert_resolver(credentials);
-    tls.alpn_protocols = vec![format!("nkad/16/{}", network()).into_bytes()];
+    tls.alpn_protocols = vec![format!("nkad/17/{}", network()).into_bytes()];
     let tls = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
     let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
 

@@ -237,7 +237,7 @@ impl From<PairsError> for Problem {
         match error {
             // Like a watch, a list takes no quorum.
             PairsError::Node(error) => Self::of_watch(error),
-            PairsError::Unanswered { .. } => {
+            PairsError::Unanswered { .. } | PairsError::Full { .. } => {
                 Self::new(Code::QuorumNotMet, error).with_hint(remedy(Reason::Unreachable))
             }
             PairsError::NotRepaired { .. } => Self::new(Code::Conflict, error)

@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use kad_core::limits::{Quotas, Source};
-use kad_core::record::{MAX_RECORD, ReplicaClass, Slot};
+use kad_core::record::{MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SIGNED_VALUE, ReplicaClass, Slot};
 use kad_core::{Kind, Subkey, Verdict};
 
 use super::Store;
@@ -83,7 +83,10 @@ impl Store {
 
     /// Notifies the readers whether the store is full, which they report in their coverage.
     pub(super) fn publish_fullness(&self) {
-        let is_full = self.admit_large_value(Source::UNKNOWN).is_err();
+        // For a tiny store, a "large" value is smaller than the largest pair.
+        let largest = (MAX_SIGNED_VALUE + MAX_RECORD_OVERHEAD) as u64;
+        let is_full = self.admit_large_value(Source::UNKNOWN).is_err()
+            || self.space(Source::UNKNOWN) < largest;
         self.shared.is_full.store(is_full, Ordering::Relaxed);
     }
 

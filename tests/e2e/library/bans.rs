@@ -10,6 +10,8 @@ use kad_node::peers::{BanTarget, Subnet};
 use kad_node::{CallError, ModePolicy, Node, NodeError, Protocol, QueryError, testing};
 use tokio::time::timeout;
 
+use super::permanence::cluster;
+use super::quorums::start;
 use crate::support::{
     HOUR, MINUTE, eventually_within, has_contact, join, keypair, on_loopback, replicas, socket,
     with_k,
@@ -57,6 +59,27 @@ fn repair_replaces_the_replicas_of_a_banned_peer_which_returns_when_the_ban_ends
         })
         .await;
         assert_eq!(nodes[0].peers().bans(), []);
+    });
+}
+
+#[test]
+fn a_machine_that_bans_its_cluster_is_not_a_quorum_until_it_forgets_the_others() {
+    testing::run(1, async |network| {
+        let nodes = start(&network, 3, cluster()).await;
+        for peer in &nodes[1..] {
+            nodes[0].peers().ban(peer.id(), HOUR).await.unwrap();
+        }
+        nodes[1].put("city", "Paris").await.unwrap();
+
+        let node = &nodes[0];
+        network.sleep(MINUTE).await;
+        node.get("city").await.unwrap_err();
+        node.put("city", "Rome").await.unwrap_err();
+
+        for peer in &nodes[1..] {
+            node.cluster().forget(peer.id()).await.unwrap();
+        }
+        node.put("city", "Rome").await.unwrap();
     });
 }
 

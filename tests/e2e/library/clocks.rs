@@ -182,6 +182,39 @@ fn a_reader_with_a_wrong_clock_confirms_nothing_and_warns_beside_two_peers() {
 }
 
 #[test]
+fn a_holder_whose_clock_is_ahead_does_not_confirm_that_a_record_is_missing() {
+    testing::run(2, async |network| {
+        let nodes = start(&network, 5, cluster()).await;
+        let [writer, _, ahead, reader, _] = &nodes[..] else {
+            unreachable!()
+        };
+        network.partition(&nodes[3..]);
+        let topic = topic_key("key");
+        writer.put("key", "value").ttl(HOUR).await.unwrap();
+        writer.signed().put("key", "value").ttl(HOUR).await.unwrap();
+        writer.providers().announce(topic).ttl(HOUR).await.unwrap();
+        let stored = writer.immutable().put("value").ttl(HOUR).await.unwrap();
+
+        // By its own clock, the only holder on the reader's side has no record.
+        network.set_clock_offset(ahead, 2 * 3600);
+        network.sleep(2 * MINUTE).await;
+        network.partition(&nodes[..2]);
+        network.sleep(MINUTE).await;
+        for node in [reader, ahead] {
+            node.get("key").await.unwrap_err();
+            node.signed().get(writer.id(), "key").await.unwrap_err();
+            node.providers().get(topic).await.unwrap_err();
+            node.immutable().get(stored.key).await.unwrap_err();
+        }
+
+        network.heal();
+        network.sleep(MINUTE).await;
+        assert_eq!(reader.get("key").await.unwrap().unwrap().value, "value");
+        assert_eq!(reader.get("missing").await.unwrap(), None);
+    });
+}
+
+#[test]
 fn a_single_node_reads_and_replaces_what_it_has_written_while_its_clock_was_ahead() {
     for kind in [NetworkKind::Cluster, NetworkKind::Private] {
         testing::run(3, async |network| {

@@ -1,16 +1,20 @@
 //! Deployments that grow, shrink, move, and share addresses or subnets.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use futures::future::join_all;
 use kad_core::Contact;
 use kad_net::memory::MemoryTransport;
 use kad_net::{Answer, Inbound, Transport, TransportStats};
 use kad_node::cluster::LeaveError;
 use kad_node::diagnostics::{HealthState, NotReady};
+use kad_node::pairs::PairsError;
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, ModePolicy, NetworkKind, Node};
 use kad_store::MemoryBackend;
@@ -20,7 +24,8 @@ use tokio::sync::RwLock;
 use super::permanence::cluster;
 use super::quorums::start;
 use crate::support::{
-    DAY, MINUTE, eventually, has_contact, keypair, pass, replicas, value_of, with_k,
+    DAY, MINUTE, eventually, has_contact, join, keypair, on_loopback, pass, replicas, value_of,
+    with_k,
 };
 
 const KINDS: [NetworkKind; 3] = [
@@ -203,6 +208,113 @@ fn the_empty_answers_of_a_full_majority_do_not_outrun_the_holders() {
                 assert!(matches!(pair, Ok(Some(_))), "{kind}: {pair:?}");
             }
         });
+    }
+}
+
+#[test]
+fn full_nodes_that_were_added_do_not_deny_the_pairs_of_absent_holders() {
+    testing::run(1, async |network| {
+        let holders = start(&network, 2, cluster()).await;
+        let keys = Vec::from_iter((0..60).map(|number| number.to_string()));
+        for key in &keys {
+            holders[0].put(key, "v").await.unwrap();
+        }
+
+        // Each of the new nodes has space for only a few pairs.
+        holders[0].put("large", [0; 30_000]).await.unwrap();
+        let full = start(&network, 3, cluster().max_storage(25_000)).await;
+        network.crash(&holders[0]).await;
+        assert_eq!(full[0].get("missing").await.unwrap(), None);
+        let listed = full[0].pairs().list("").await.unwrap();
+        assert_eq!(listed.try_collect::<Vec<_>>().await.unwrap().len(), 61);
+
+        network.crash(&holders[1]).await;
+        let pairs = join_all(keys.iter().map(|key| full[0].get(key).into_future())).await;
+        assert!(!pairs.iter().any(|pair| matches!(pair, Ok(None))));
+        assert!(pairs.iter().any(Result::is_err), "the nodes are not full");
+        full[0].get("large").await.unwrap_err();
+
+        let error = full[0].pairs().list("").await.err();
+        assert!(matches!(error, Some(PairsError::Full { .. })), "{error:?}");
+    });
+}
+
+#[test]
+fn a_full_cluster_is_read_and_listed_while_one_node_is_down() {
+    testing::run(1, async |network| {
+        let nodes = start(&network, 3, cluster().max_storage(25_000)).await;
+        nodes[0].put("city", "Paris").await.unwrap();
+        network.crash(&nodes[2]).await;
+
+        assert_eq!(nodes[0].get("missing").await.unwrap(), None);
+        let listed = nodes[0].pairs().list("").await.unwrap();
+        assert_eq!(listed.try_collect::<Vec<_>>().await.unwrap().len(), 1);
+    });
+}
+
+#[test]
+fn a_wiped_node_and_a_stale_node_confirm_no_old_value() {
+    testing::run(1, async |network| {
+        let lock = stalling_servers(&network, 1, &cluster()).await;
+        let builder = |host| machine(host, NetworkKind::Cluster).bootstrap(address(1));
+        let stale_builder = builder(3);
+        let wiped = spawn_at(&network, 2, builder(2)).await;
+        let stale = spawn_at(&network, 3, stale_builder.clone()).await;
+        network.sleep(MINUTE).await;
+
+        let pairs = |value| (0..300).map(move |number| (number.to_string(), value));
+        wiped.put_many(pairs("old")).await.unwrap();
+        stale.shutdown().await.unwrap();
+        wiped.put_many(pairs("new")).await.unwrap();
+        wiped.shutdown().await.unwrap();
+
+        // The only holder of the new values answers slowly, so the old values spread first.
+        tokio::spawn(async move {
+            loop {
+                let stalled = lock.write().await;
+                tokio::time::sleep(Duration::from_millis(300)).await;
+                drop(stalled);
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        });
+        let stale = spawn_at(&network, 3, stale_builder).await;
+        let _wiped = spawn_at(&network, 2, builder(2)).await;
+
+        let mut reads = Vec::new();
+        for (key, _) in pairs("") {
+            reads.push(tokio::spawn(stale.get(key)));
+            network.sleep(Duration::from_millis(20)).await;
+        }
+        for read in reads {
+            assert_eq!(read.await.unwrap().unwrap().unwrap().value, "new");
+        }
+    });
+}
+
+#[tokio::test]
+async fn a_first_node_counts_its_cluster_after_the_loss_of_its_list_of_storing_nodes() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = on_loopback().network_kind(NetworkKind::Cluster);
+    let builder = builder.network("lost list");
+    let first = builder.clone().data(directory.path());
+
+    let node = first.clone().spawn().await.unwrap();
+    let peer = join(builder, &node).await;
+    eventually("the peer counts", async || {
+        node.cluster().storing_nodes().await.unwrap().len() == 1
+    })
+    .await;
+    node.shutdown().await.unwrap();
+    peer.shutdown().await.unwrap();
+
+    let list = directory.path().join("storing-nodes.json");
+    let damages: [fn(&Path) -> io::Result<()>; 2] =
+        [|list| fs::remove_file(list), |list| fs::write(list, "")];
+    for damage in damages {
+        damage(&list).unwrap();
+        let node = first.clone().spawn().await.unwrap();
+        assert_eq!(node.cluster().storing_nodes().await.unwrap().len(), 1);
+        node.shutdown().await.unwrap();
     }
 }
 

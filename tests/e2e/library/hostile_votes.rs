@@ -1,15 +1,22 @@
 //! One subnet has one vote, however many ids it places next to a key.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use kad_core::Verdict;
+use futures::StreamExt as _;
+use futures::future::ready;
 use kad_core::protocol::{Coverage, FindValue, Found, Rejection, Request, Response, Want};
 use kad_core::record::next_key_value;
+use kad_core::{Announcement, Verdict};
 use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};
 use kad_node::testing::{self, Network};
-use kad_node::{Contact, Decision, Key, Node, NodeId, Record, RecordError};
+use kad_node::{
+    Contact, Decision, Key, Listing, ModePolicy, NetworkKind, Node, NodeId, Provider, Record,
+    RecordError, topic_key,
+};
+use tokio::time::timeout;
 
 use super::operations::drivers::{LATENCY, builder};
 use super::quorums::{LARGE_BATCH, Rule, put_and_get, start};
@@ -37,9 +44,23 @@ enum Reads {
     /// With the digest of a version that does not exist. The request for that version gets an empty
     /// answer, just before its timeout.
     FalseDigest,
+    /// With a page of providers that it has just made up.
+    MadeUpProviders(Node),
 }
 
 impl Reads {
+    async fn page(&self, query: FindValue) -> Vec<Found> {
+        match self {
+            Self::MadeUpProviders(node) if query.want == Want::Record => {
+                let mut records =
+                    Vec::from_iter((0..64).map(|_| made_up_provider(node, query.key)));
+                records.sort_by_key(|record| query.page_position(record.subkey()));
+                records.into_iter().map(Found::Record).collect()
+            }
+            _ => Vec::from_iter(self.answer(query).await),
+        }
+    }
+
     async fn answer(&self, query: FindValue) -> Option<Found> {
         match (self, query.want) {
             (Self::Empty, _) => None,
@@ -55,10 +76,12 @@ impl Reads {
             (Self::Replica(record), Want::Record | Want::Replica) => {
                 Some(Found::Record(record.clone()))
             }
-            (Self::FalseDigest, Want::Digest) => Some(Found::Digest {
-                version: u64::MAX,
-                digest: [1; 32],
-            }),
+            (Self::FalseDigest, Want::Digest) | (Self::MadeUpProviders(_), _) => {
+                Some(Found::Digest {
+                    version: u64::MAX,
+                    digest: [1; 32],
+                })
+            }
             (Self::FalseDigest, Want::Record | Want::Replica) => {
                 tokio::time::sleep(Duration::from_millis(1800)).await;
                 None
@@ -134,13 +157,18 @@ async fn hostile_ids(
 
         tokio::spawn(async move {
             while let Some(inbound) = server.accept().await {
+                // A WATCH is not a request of the state machine, and gets no answer.
+                let Ok(decoded) = codec.decode_request(now, inbound.frame) else {
+                    continue;
+                };
+
                 let closer = others.clone();
-                let response = match codec.decode_request(now, inbound.frame).unwrap().request {
+                let response = match decoded.request {
                     Request::Ping => Response::Pong {
                         unix: now,
                         observed: inbound.from.address,
                         version: None,
-                        network_kind: kad_core::NetworkKind::Open,
+                        network_kind: NetworkKind::Open,
                         stores: true,
                     },
                     Request::FindNode { .. } => Response::Nodes {
@@ -149,7 +177,7 @@ async fn hostile_ids(
                         stores: true,
                     },
                     Request::FindValue(query) => Response::Values {
-                        found: Vec::from_iter(reads.answer(query).await),
+                        found: reads.page(query).await,
                         next: None,
                         coverage: Coverage::Full,
                         closer,
@@ -235,11 +263,11 @@ fn attack_by_votes(sizes: &[(usize, u16)]) {
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn five_ids_of_one_address_fail_no_record_of_a_large_batch() {
+fn the_25_ids_of_one_address_fail_no_record_of_a_large_batch() {
     for verdict in VERDICTS {
         testing::run(12, async |network| {
             let nodes = start(&network, 3, builder()).await;
-            hostile_ids(&network, &nodes, Key::default(), 5, verdict, Reads::Empty).await;
+            hostile_ids(&network, &nodes, Key::default(), 25, verdict, Reads::Empty).await;
 
             let names = || (0..LARGE_BATCH).map(|number| number.to_string());
             let values = nodes[0].immutable().put_many(names()).await;
@@ -253,6 +281,95 @@ fn five_ids_of_one_address_fail_no_record_of_a_large_batch() {
             }
         });
     }
+}
+
+fn made_up_provider(node: &Node, key: Key) -> Record {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    let provider = keypair(NEXT.fetch_add(1, Ordering::Relaxed));
+    let announcement = Announcement {
+        key,
+        version: 1,
+        issued: node.now(),
+        expiry: node.now() + HOUR,
+        payload: Some(b""),
+    };
+    Record::provider(&provider, &announcement, node.rules(), node.now()).unwrap()
+}
+
+#[test]
+fn made_up_providers_from_one_address_hide_no_provider_from_reads_and_watches() {
+    testing::run(15, async |network| {
+        let nodes = start(&network, 4, builder()).await;
+        let key = topic_key("topic");
+        let reads = Reads::MadeUpProviders(nodes[0].clone());
+        hostile_ids(&network, &nodes, key, 25, Verdict::Stored, reads).await;
+        let has_provider =
+            |providers: &Listing<Provider>| providers.iter().any(|found| found.id == nodes[1].id());
+
+        // The watch reads its incomplete list again and again.
+        let mut watch = nodes[0].providers().watch(key);
+        watch.next().await.unwrap().unwrap();
+        network.sleep(MINUTE).await;
+        nodes[1].providers().announce(key).await.unwrap();
+
+        let all = nodes[2].providers().get(key).await.unwrap();
+        assert!(all.len() > 64 && has_provider(&all), "{}", all.len());
+        let few = nodes[2].providers().get(key).limit(3).await.unwrap();
+        assert!(has_provider(&few));
+
+        let reported = watch.any(|providers| ready(has_provider(&providers.unwrap())));
+        assert_eq!(timeout(2 * MINUTE, reported).await, Ok(true));
+
+        // A client needs two pages of the honest holders.
+        let honest = Vec::from_iter((60_000..60_100).map(keypair));
+        for (provider, node) in honest.iter().zip(nodes.iter().cycle()) {
+            node.providers()
+                .announce(key)
+                .owner(provider)
+                .await
+                .unwrap();
+        }
+        let client = network.start(builder().mode(ModePolicy::Client));
+        let found = client.await.unwrap().providers().get(key).limit(101).await;
+        let ids = Vec::from_iter(found.unwrap().iter().map(|found| found.id));
+        assert!(
+            honest
+                .iter()
+                .all(|provider| ids.contains(&provider.node_id()))
+        );
+    });
+}
+
+#[test]
+fn a_stranger_cannot_replace_a_tombstone_with_a_version_that_expires_early() {
+    testing::run(16, async |network| {
+        let nodes = start(&network, 4, builder()).await;
+        let [writer, stranger, reader, _] = &nodes[..] else {
+            unreachable!()
+        };
+        let old = pair(writer, "old");
+        writer.put_record(old.clone()).await.unwrap();
+        writer.delete("a").wait_for_all().await.unwrap();
+        network.sleep(MINUTE).await;
+
+        let rules = stranger.rules();
+        let now = stranger.now();
+        let ttl = Duration::from_secs(3);
+        let mut version = next_key_value(None, b"a", Some(b"brief"), ttl, rules, now);
+        version.expiry = version.end;
+        let brief = Record::key_value(&keypair(2), &version, rules, now).unwrap();
+        stranger.put_record(brief).await.unwrap_err();
+
+        network.sleep(MINUTE).await;
+        stranger.put_record(old).await.unwrap_err();
+        assert_eq!(reader.get("a").await.unwrap(), None);
+
+        // A writer that takes the network for a cluster falls back to the maximum TTL.
+        let mistaken = builder().network_kind(NetworkKind::Cluster);
+        let mistaken = network.start(mistaken.mode(ModePolicy::Client)).await;
+        mistaken.unwrap().put("a", "new").ttl(HOUR).await.unwrap();
+        assert_eq!(reader.get("a").await.unwrap().unwrap().value, "new");
+    });
 }
 
 #[test]

@@ -341,6 +341,25 @@ fn no_partial_list_of_1000_writers_is_called_complete() {
 }
 
 #[test]
+fn a_list_of_two_pages_is_complete_in_a_small_network() {
+    testing::run(8, async |network| {
+        network.set_latency(Duration::from_millis(10)..=Duration::from_millis(90));
+        let nodes = network.start_many(5, player()).await.unwrap();
+        let reader = network.start(player().mode(ModePolicy::Client));
+        let reader = reader.await.unwrap();
+        network.sleep(MINUTE).await;
+        for (number, node) in (0..70).zip(nodes.iter().cycle()) {
+            score(node, "game", &format!("{number}=1")).await.unwrap();
+        }
+
+        for _ in 0..5 {
+            let list = reader.records::<Scores>().get("game").await.unwrap();
+            assert_eq!((list.len(), list.is_complete), (70, true));
+        }
+    });
+}
+
+#[test]
 fn a_list_of_large_values_is_complete_and_a_list_without_its_holders_is_not() {
     testing::run(8, async |network| {
         let nodes = network

@@ -115,16 +115,21 @@ fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
             .unwrap();
         let owner = client.keypair();
         for value in ["draft", "final"] {
-            client.signed().put(b"", value).owner(owner).await.unwrap();
+            client
+                .signed()
+                .put("name", value)
+                .owner(owner)
+                .await
+                .unwrap();
         }
-        let newer = client.signed().put(b"", "bad").owner(owner).await;
+        let newer = client.signed().put("name", "bad").owner(owner).await;
         assert!(
             matches!(newer.as_ref().map_err(NodeError::reason), Err(NodeError::QuorumNotMet { shortfall, .. }) if shortfall.received == 0),
             "{newer:?}"
         );
         let read = client
             .signed()
-            .get(owner.node_id(), b"")
+            .get(owner.node_id(), "name")
             .await
             .unwrap()
             .unwrap();
@@ -221,7 +226,7 @@ fn repair_fetches_a_refused_newer_version_only_once() {
         for value in ["final", "bad"] {
             permissive
                 .signed()
-                .put(b"", value)
+                .put("name", value)
                 .owner(owner)
                 .quorum(1)
                 .wait_for_all()
@@ -334,5 +339,19 @@ fn a_write_that_exceeds_the_rate_limit_of_its_holders_may_still_spread() {
                 1
             );
         }
+    });
+}
+
+#[test]
+fn a_signed_record_cannot_take_the_name_of_the_peer_record() {
+    testing::run(1, async |network| {
+        let node = network.start(Node::builder()).await.unwrap();
+        let put = node.signed().put("", "value").await;
+        assert!(matches!(put, Err(NodeError::Denied(_))), "{put:?}");
+        let deletion = node.signed().delete("").await;
+        assert!(
+            matches!(deletion, Err(NodeError::Denied(_))),
+            "{deletion:?}"
+        );
     });
 }

@@ -536,6 +536,7 @@ class Coverage(IntEnum):
     JOINING = 0x04
     UNKNOWN_KIND = 0x06
     STORES_NOTHING = 0x08
+    CLOCK_AHEAD = 0x0A
 
     @classmethod
     def _missing_(cls, value: object) -> Coverage:

@@ -5,13 +5,17 @@
 //! Otherwise it asks the next nodes, and only then counts the answers of full and of joining nodes.
 //!
 //! A read does not wait for late nodes if they are too few to hide a successful write.
+//!
+//! In a cluster of at most k nodes, no next node can replace a silent node. Two rules keep its
+//! quorums intersecting while nodes are added or wiped: a joining node never ends a read early, and
+//! full nodes do not make up for a silent majority of the other nodes.
 
 use super::{FindValueTask, peer_id};
 use crate::lookup::Lookup;
 use crate::protocol::message::Coverage;
 use crate::quorum::{Reason, Shortfall, Tally, Vote, majority, read_quorum};
 use crate::replication::holders;
-use crate::{Address, Kind, NodeId, Read};
+use crate::{Address, Kind, NetworkKind, NodeId, Read};
 
 /// Requests that a read sends beyond its quorum, so that slow and dead holders rarely delay it.
 const SPARE_REQUESTS: usize = 2;
@@ -138,7 +142,36 @@ impl<A: Address> FindValueTask<A> {
     /// Why the read would not be confirmed if it ended now.
     pub(super) fn shortfall(&self, lookup: &Lookup<A>) -> Option<Shortfall> {
         let tally = self.tally(lookup, Evidence::Any);
-        tally.check_read(self.policy.quorum).err()
+        let checked = tally.check_read(self.policy.quorum);
+        if checked.is_ok() && self.relies_on_full_nodes(&tally) {
+            let reliable = self.tally(lookup, Evidence::Reliable);
+            return reliable.check_read(self.policy.quorum).err();
+        }
+        checked.err()
+    }
+
+    /// Whether the network is a cluster in which each node is a holder of each record.
+    fn has_strict_quorums(&self) -> bool {
+        self.policy.kind == NetworkKind::Cluster && self.voters.cluster_size <= self.policy.k
+    }
+
+    /// Whether the silent nodes are a majority of the nodes that have space for the record. Full
+    /// nodes may have joined after a write, which has then reached only the silent nodes.
+    ///
+    /// One silent node cannot hide a write with two replicas, so a full cluster stays readable
+    /// while a single node is down.
+    fn relies_on_full_nodes(&self, tally: &Tally) -> bool {
+        if !self.has_strict_quorums() || self.request.kind.has_subkeys() {
+            return false;
+        }
+
+        let of_peers = self.answers.values().map(|&(_, coverage)| coverage);
+        let coverages = of_peers.chain(self.local_answer);
+        let full = coverages.filter(|&coverage| coverage == Coverage::Partial);
+
+        let answered = tally.votes(Vote::Yes);
+        let silent = tally.replication_factor().saturating_sub(answered);
+        self.policy.quorum.is_none() && silent > answered.saturating_sub(full.count()).max(1)
     }
 
     pub(super) fn are_most_joining(&self) -> bool {
@@ -218,13 +251,16 @@ impl<A: Address> FindValueTask<A> {
             Coverage::UnknownKind => return Vote::No(Reason::UnknownKind),
             // Like an invalid record, a record with a wrong date does not void the rest of a list.
             Coverage::WrongClock if is_list && has_records => true,
-            Coverage::WrongClock => return Vote::No(Reason::Clock),
+            // A store has only one version of a record, so the clock has hidden no newer version.
+            Coverage::ClockAhead if has_records && !is_list => true,
+            Coverage::WrongClock | Coverage::ClockAhead => return Vote::No(Reason::Clock),
             Coverage::Postponed if !is_list => return Vote::No(Reason::Undecided),
             // The result of a list says that it is not complete.
             Coverage::Partial | Coverage::Postponed => is_list,
             // A joining node accepts any version, also the blind write that this read checks.
             Coverage::Joining if matches!(self.read, Read::AtLeast(_)) => false,
-            Coverage::Joining => has_records && !is_list,
+            // A node that has lost its disk may have fetched an old version from a stale holder.
+            Coverage::Joining => has_records && !is_list && !self.has_strict_quorums(),
             Coverage::Full => true,
         };
 

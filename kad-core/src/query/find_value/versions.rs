@@ -1,9 +1,14 @@
 //! The newest version of each subkey that a read has found, and the holders of older versions.
+//!
+//! A hostile holder can make up any number of subkeys. So at a limit, the subnet with the most
+//! subkeys that no other subnet has sent loses one of them.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
+use alloc::vec::Vec;
 
 use crate::Subkey;
+use crate::limits::source::Source;
 use crate::protocol::message::MAX_RECORDS;
 use crate::record::{Record, precedence};
 
@@ -49,35 +54,56 @@ struct Newest {
     current: HolderSet,
     /// The holders that have sent an older version.
     stale: HolderSet,
+    /// The only subnet that has sent this subkey; `None` once a second subnet has sent it.
+    sole_source: Option<Source>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Versions {
     newest: BTreeMap<Position, Newest>,
     bytes: usize,
+    /// For each subnet, the number of subkeys of which it is the sole source.
+    unshared: BTreeMap<Source, usize>,
     /// Whether a record was dropped at a limit.
     has_dropped: bool,
 }
 
 impl Versions {
-    /// Adds a record that the holder with this index has sent.
-    pub(super) fn add(&mut self, position: Position, record: Record, holder: Option<usize>) {
+    /// Adds a record that the holder with this index has sent from the subnet `source`.
+    pub(super) fn add(
+        &mut self,
+        position: Position,
+        record: Record,
+        holder: Option<usize>,
+        source: Source,
+    ) {
         let sender = HolderSet::of(holder);
         let length = record.as_bytes().len();
-        let has_space = self.newest.len() < MAX_SUBKEYS;
+        while !self.newest.contains_key(&position) && !self.has_space(length) {
+            self.has_dropped = true;
+            if !self.evict_for(source) {
+                return;
+            }
+        }
+
         let has_bytes = self.bytes + length <= MAX_BYTES;
         match self.newest.entry(position) {
-            Entry::Vacant(vacant) if has_space && has_bytes => {
+            Entry::Vacant(vacant) => {
                 self.bytes += length;
+                *self.unshared.entry(source).or_default() += 1;
                 vacant.insert(Newest {
                     record,
                     current: sender,
                     stale: HolderSet::default(),
+                    sole_source: Some(source),
                 });
             }
-            Entry::Vacant(_) => self.has_dropped = true,
             Entry::Occupied(occupied) => {
                 let newest = occupied.into_mut();
+                if let Some(first) = newest.sole_source.take_if(|first| *first != source) {
+                    self.unshared.entry(first).and_modify(|count| *count -= 1);
+                }
+
                 let order = precedence(&record, &newest.record);
                 if order.is_lt() {
                     newest.stale.0 |= sender.0;
@@ -95,6 +121,28 @@ impl Versions {
         }
     }
 
+    fn has_space(&self, length: usize) -> bool {
+        self.newest.len() < MAX_SUBKEYS && self.bytes + length <= MAX_BYTES
+    }
+
+    /// Drops a subkey of the subnet with the most unshared subkeys, unless `source` would then have
+    /// more. Returns whether a subkey was dropped.
+    fn evict_for(&mut self, source: Source) -> bool {
+        let own = self.unshared.get(&source).copied().unwrap_or(0);
+        let largest = self.unshared.iter_mut().max_by_key(|(_, count)| **count);
+        let Some((&victim, count)) = largest.filter(|(_, count)| **count > own + 1) else {
+            return false;
+        };
+
+        let is_of_victim = |_: &_, newest: &mut Newest| newest.sole_source == Some(victim);
+        let Some((_, evicted)) = self.newest.extract_if(.., is_of_victim).next() else {
+            return false;
+        };
+        *count -= 1;
+        self.bytes -= evicted.record.as_bytes().len();
+        true
+    }
+
     /// A holder has sent the digest of an older version of the only record.
     pub(super) fn add_outdated(&mut self, holder: Option<usize>) {
         if let Some(newest) = self.newest.values_mut().next() {
@@ -107,11 +155,26 @@ impl Versions {
         self.newest.values().map(|newest| &newest.record)
     }
 
+    /// Like [`records`](Self::records), but the subkeys that several subnets have sent come first.
+    /// They are followed by the subkeys of the subnets with the fewest unshared subkeys.
+    pub(super) fn records_by_trust(&self) -> Vec<&Record> {
+        let mut all = Vec::from_iter(self.newest.values());
+        all.sort_by_key(|newest| newest.sole_source.map(|source| self.unshared.get(&source)));
+        all.into_iter().map(|newest| &newest.record).collect()
+    }
+
     /// The newest versions of which a holder has sent an older version. Each comes with the index
     /// of its first sender, and with the outdated holders.
     pub(super) fn outdated(&self) -> impl Iterator<Item = (&Record, usize, HolderSet)> {
         let outdated = self.newest.values().filter(|newest| newest.stale.0 != 0);
         outdated.map(|newest| (&newest.record, newest.current.first(), newest.stale))
+    }
+
+    /// The subnet that alone has sent more than half of the subkeys, if any.
+    pub(super) fn dominant_source(&self) -> Option<Source> {
+        let mut sources = self.unshared.iter();
+        let (&source, _) = sources.find(|(_, count)| **count > self.newest.len() / 2)?;
+        Some(source)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -124,11 +124,14 @@ impl Builder {
         let subnet_stats = Arc::new(SubnetStats::default());
 
         // Load the peers that were saved by the previous run.
-        let load = move |saved: &_| {
-            (
-                saved_contacts::load_storing_nodes(saved, &network),
-                saved_contacts::load(saved, &network),
-            )
+        let load = {
+            let reader = reader.clone();
+            move |saved: &_| {
+                (
+                    saved_contacts::load_storing_nodes(saved, &reader, &network),
+                    saved_contacts::load(saved, &network),
+                )
+            }
         };
         let (storing_nodes, contacts) = self.with_saved(&saved, load).await?;
         let recent_contacts = RecentContacts::new(contacts);

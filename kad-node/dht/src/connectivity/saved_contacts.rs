@@ -8,6 +8,7 @@ use kad_core::replication::StoringNode;
 use kad_core::{Contact, NetworkId, UnixTime};
 use kad_net::WireAddress as _;
 use kad_net::quic::NodeAddress;
+use kad_store::Reader;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::Storage;
@@ -100,38 +101,41 @@ fn write(
 /// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a
 /// bootstrap node.
 pub(crate) fn load(state: &SavedState, network: &NetworkId) -> Vec<Contact<NodeAddress>> {
-    let saved = load_document(state, Document::Contacts, network).into_iter();
-    saved.map(|node| node.contact).collect()
+    let document = Document::Contacts;
+    let saved = nodes_of(state.read(document), document, network).unwrap_or_default();
+    saved.into_iter().map(|node| node.contact).collect()
 }
 
-/// Reads the storing nodes. An unreadable file is ignored with a warning: only the nodes that
-/// answer count then.
+/// Reads the storing nodes from their file, or else from the store. If both are unreadable, only the
+/// nodes that answer count. Blocks.
 pub(crate) fn load_storing_nodes(
     state: &SavedState,
+    reader: &Reader,
     network: &NetworkId,
 ) -> Vec<StoringNode<NodeAddress>> {
-    load_document(state, Document::StoringNodes, network)
+    let document = Document::StoringNodes;
+    nodes_of(state.read(document), document, network)
+        .or_else(|| nodes_of(SavedState::read_row(reader, document), document, network))
+        .unwrap_or_default()
 }
 
-fn load_document(
-    state: &SavedState,
+/// The nodes of a document. Returns `None` if it was never saved, and with a warning if it is
+/// unreadable.
+fn nodes_of(
+    read: io::Result<Option<Snapshot>>,
     document: Document,
     network: &NetworkId,
-) -> Vec<StoringNode<NodeAddress>> {
-    read(state, document, network).unwrap_or_else(|error| {
+) -> Option<Vec<StoringNode<NodeAddress>>> {
+    let nodes = read
+        .transpose()?
+        .and_then(|snapshot| parse(&snapshot, network));
+    if let Err(error) = &nodes {
         tracing::warn!(file = document.name(), %error, "the saved contacts cannot be used");
-        Vec::new()
-    })
+    }
+    nodes.ok()
 }
 
-fn read(
-    state: &SavedState,
-    document: Document,
-    network: &NetworkId,
-) -> io::Result<Vec<StoringNode<NodeAddress>>> {
-    let Some(snapshot) = state.read::<Snapshot>(document)? else {
-        return Ok(Vec::new());
-    };
+fn parse(snapshot: &Snapshot, network: &NetworkId) -> io::Result<Vec<StoringNode<NodeAddress>>> {
     if snapshot.version != VERSION {
         return Err(io::Error::other("the file is from another version"));
     }

@@ -3,13 +3,16 @@
 //! They are files in the data directory. A node with [its own backend](crate::Builder::store) also
 //! keeps them in rows of the store, so that it can start on another machine without that directory.
 //! A file takes precedence over its row.
+//!
+//! The storing nodes have a row in every store. A node that kept its records and lost that list
+//! would take its own store for a quorum.
 
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read as _};
 
 use bytes::Bytes;
-use kad_store::{Backend, StoreError, Table};
+use kad_store::{Backend, Reader, StoreError, Table};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -107,6 +110,16 @@ impl SavedState {
         }
     }
 
+    /// Reads the row of a document from the open store; `None` if it was never saved. Blocks.
+    pub(crate) fn read_row<T: DeserializeOwned>(
+        reader: &Reader,
+        document: Document,
+    ) -> io::Result<Option<T>> {
+        let row = reader.read_meta(|meta| meta.get(document.row().as_bytes()));
+        let row = row.map_err(io::Error::other)?;
+        Ok(row.map(|row| serde_json::from_slice(&row)).transpose()?)
+    }
+
     /// Replaces the file atomically, unless it has this value. A failure is only logged, as a node
     /// has to run on a full disk. Blocks.
     pub(crate) fn write_file(&self, document: Document, value: &impl Serialize) {
@@ -125,7 +138,7 @@ impl SavedState {
 
     /// Queues the replacement of the row. The store reports its own failures.
     pub(crate) fn write_row(&self, storage: &Storage, document: Document, value: &impl Serialize) {
-        if self.rows.is_some() {
+        if self.rows.is_some() || document == Document::StoringNodes {
             let json = serde_json::to_vec(value).expect("documents consist of numbers and text");
             storage.save_row(document.row(), json);
         }

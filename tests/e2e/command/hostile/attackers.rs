@@ -157,7 +157,7 @@ impl Clients {
         number: u64,
         to: &Contact<NodeAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = quic::client(Some(&key(number)), &format!("nkad/16/{}", network()));
+        let mut config = quic::client(Some(&key(number)), &format!("nkad/17/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint

@@ -246,6 +246,7 @@ fn coverages() -> Vec<Coverage> {
         Coverage::Joining => Coverage::Joining,
         Coverage::UnknownKind => Coverage::UnknownKind,
         Coverage::StoresNothing => Coverage::StoresNothing,
+        Coverage::ClockAhead => Coverage::ClockAhead,
         // The protocol has no code for these two.
         ; except Coverage::Postponed | Coverage::WrongClock
     })

@@ -1,4 +1,4 @@
-//! Keeps the peers without full access out of the routing table and the storing nodes.
+//! Keeps the peers without full access out of the routing table.
 
 use kad_core::{Access, Contact, Input};
 use kad_net::quic::NodeAddress;
@@ -20,6 +20,11 @@ impl Driver {
             .filter(|peer| self.is_excluded(peer));
         for id in Vec::from_iter(excluded.map(|peer| peer.id)) {
             self.feed(Input::Exclude { id });
+
+            // Unlike a ban, an expulsion is permanent, and all members of a cluster learn of it.
+            if self.parts.rpc.gate.has_expelled(id) {
+                self.feed(Input::Forget { id });
+            }
         }
     }
 

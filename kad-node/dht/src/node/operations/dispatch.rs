@@ -8,8 +8,8 @@ use kad_core::operation::Draft;
 use kad_core::record::{MAX_SIGNED_VALUE, chosen_key};
 use kad_core::{Key, Keypair, Kind, Record, RecordError, RecordTypeId};
 
-use crate::NodeError;
 use crate::node::{BatchReport, KeyOutcome, Node, PutOptions, Stored};
+use crate::{NodeError, Refusal};
 
 /// One record to write.
 pub(super) enum Write {
@@ -71,6 +71,14 @@ impl Node {
             Write::Draft(draft) => draft,
             Write::Typed { id, key, value } => self.typed_draft(id, &key, &value)?,
         };
+
+        // The node would overwrite such a record with its next peer record.
+        if let Draft::Signed { owner, salt, .. } = &draft
+            && salt.is_empty()
+            && owner.node_id() == self.id()
+        {
+            return Err(Refusal::new("the empty name is reserved for the peer record").into());
+        }
 
         if let Draft::Provider {
             provider,

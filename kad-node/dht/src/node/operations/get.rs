@@ -68,8 +68,8 @@ impl<K, T> Get<K, T> {
 }
 
 impl<T> Get<Announcement, T> {
-    /// Stops after `limit` providers, which are chosen at random. Default: all providers, up to
-    /// about 1,000.
+    /// Stops after `limit` providers, which are chosen at random. Providers that holders in several
+    /// subnets have named are preferred. Default: all providers, up to about 1,000.
     pub fn limit(mut self, limit: usize) -> Self {
         self.read.arguments().limit = Some(limit);
         self

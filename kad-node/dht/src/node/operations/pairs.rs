@@ -47,11 +47,12 @@ impl Node {
     /// # Versions
     /// The version of a write is the writer's clock in microseconds, or one more than the newest
     /// version if that is greater. Holders refuse a version that is more than ten minutes ahead of
-    /// their clock. So once a hostile writer stops, the next write wins.
+    /// their clock. So ten minutes after a hostile writer has stopped, the next write wins.
     ///
     /// A put does not read first. If holders have a greater version, the put reads that version and
-    /// writes again, so it wins against each earlier write. If this node's clock is more than ten
-    /// minutes off, the put fails with [`QueryError::WrongClock`](crate::QueryError::WrongClock).
+    /// writes again, so it wins against each earlier write that has got its quorum. If this node's
+    /// clock is more than ten minutes off, the put fails with
+    /// [`QueryError::WrongClock`](crate::QueryError::WrongClock).
     ///
     /// If a concurrent write has won, this write succeeds as the earlier of the two, with
     /// [`Stored::is_superseded`](crate::Stored::is_superseded). Holders remember a version for as

@@ -33,6 +33,9 @@ impl Node {
 impl SignedRecords<'_> {
     /// Writes a version of the record under `salt`, as this node or as another
     /// [`owner`](Put::owner). The writes of one record through one node run one at a time.
+    ///
+    /// The salt has 1 to 64 bytes. The empty salt names the peer record of its owner, so a write of
+    /// this node's own record fails with [`NodeError::Denied`](crate::NodeError::Denied).
     pub fn put(self, salt: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put<Signed> {
         self.write(to_bytes(salt), Some(to_bytes(value)))
     }

@@ -50,8 +50,11 @@ pub struct Records<'a> {
 
 impl Node {
     /// Reads, writes and watches the records of a type that was added with
-    /// [`Builder::record_type`](crate::Builder::record_type). For another type, each operation
-    /// fails with [`RecordError::UnknownKind`](crate::RecordError::UnknownKind).
+    /// [`Builder::record_type`](crate::Builder::record_type).
+    ///
+    /// A type is identified by its [`ID`](RecordType::ID) alone, so the check of the added type with
+    /// that id applies. Without such a type, each operation fails with
+    /// [`RecordError::UnknownKind`](crate::RecordError::UnknownKind).
     #[must_use]
     pub const fn records<T: RecordType>(&self) -> Records<'_> {
         Records {

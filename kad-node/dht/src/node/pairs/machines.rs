@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures::future::join;
 use futures::stream::{self, StreamExt as _};
+use kad_core::record::MAX_RECORD;
 use kad_core::replication::summary::Prefix;
 use kad_core::{Contact, Kademlia, Key, NodeId, QueryError};
 use kad_net::quic::NodeAddress;
@@ -24,6 +26,8 @@ struct Machine {
     /// The last key that its pages have covered.
     position: Key,
     has_failed: bool,
+    /// Whether repair may have withheld pairs from it for lack of space.
+    is_full: bool,
 }
 
 /// The storing nodes of a cluster.
@@ -67,16 +71,28 @@ impl Machine {
             contact,
             position: Page::START,
             has_failed: false,
+            is_full: false,
         };
         let nothing = Visit::List {
             prefix: Bytes::new(),
         }
         .encode(Page::END);
-        match machine.call(node, nothing).await {
+
+        let (answer, free) = join(machine.call(node, nothing), machine.free_bytes(node)).await;
+        match answer {
             Err(CallError::NoHandler) => return None,
             answer => machine.has_failed = answer.is_err(),
         }
+        machine.is_full = free.is_none_or(|free| free < MAX_RECORD as u64);
         Some(machine)
+    }
+
+    async fn free_bytes(&self, node: &Node) -> Option<u64> {
+        if self.contact.id == node.id() {
+            return Some(node.inner.storage.stats().free_bytes);
+        }
+        let space = node.diagnostics().space(self.contact.clone()).await;
+        space.ok().map(|space| space.free)
     }
 }
 
@@ -147,7 +163,21 @@ impl Machines {
     /// Fails if the silent nodes are a majority of a replica set, which is all that a write needs.
     pub(super) fn check_coverage(&mut self) -> Result<(), PairsError> {
         // A read needs a majority too, so half of a small cluster is not enough.
-        self.check(self.nodes.min(self.k).saturating_sub(1) / 2)
+        self.check(self.nodes.min(self.k).saturating_sub(1) / 2)?;
+
+        // As in a read, full nodes do not make up for two or more silent nodes that are a
+        // majority of the other nodes.
+        let silent = self.nodes - self.answering.len();
+        let full = self.answering.iter().filter(|machine| machine.is_full);
+        let full = full.count();
+        if self.nodes <= self.k && silent > (self.answering.len() - full).max(1) {
+            return Err(PairsError::Full {
+                full,
+                silent,
+                nodes: self.nodes,
+            });
+        }
+        Ok(())
     }
 
     pub(super) fn check_all_answer(&mut self) -> Result<(), PairsError> {

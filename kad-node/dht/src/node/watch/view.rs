@@ -2,9 +2,10 @@
 //!
 //! Reads and holders only add to a view, and the greater version wins until it expires. So the order
 //! of arrival does not matter, and a holder cannot bring back an old version or a provider that has
-//! withdrawn.
+//! withdrawn. Only a view that is half full drops the subkeys that its latest read lacks, as made-up
+//! subkeys would otherwise fill it for as long as their TTL.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kad_core::limits::Source;
 use kad_core::outcome::{Found, QueryStats};
@@ -88,9 +89,45 @@ impl View {
     pub(super) fn on_read(&mut self, found: &Found<NodeAddress>, stats: QueryStats, now: UnixTime) {
         self.read = Some((found.holders.len(), stats));
         self.is_complete = found.is_complete || !self.kind.has_subkeys();
-        for record in found.records.iter().chain(&found.withdrawals) {
+
+        let read = Vec::from_iter(found.records.iter().chain(&found.withdrawals));
+        self.merge_read(&read, now);
+    }
+
+    fn merge_read(&mut self, read: &[&Record], now: UnixTime) {
+        if self.kind.has_subkeys() && self.would_be_half_full(read) {
+            self.retain_subkeys_of(read);
+        }
+        for record in read {
             self.merge(record, None, now);
         }
+    }
+
+    fn would_be_half_full(&self, read: &[&Record]) -> bool {
+        let is_new = |record: &&&Record| !self.records.contains_key(&record.subkey());
+        let added = read.iter().filter(is_new);
+        let added_bytes: usize = added.clone().map(|record| record.as_bytes().len()).sum();
+
+        self.records.len() + added.count() > MAX_SUBKEYS / 2
+            || self.bytes + added_bytes > self.max_bytes() / 2
+    }
+
+    /// Drops all other subkeys. A holder may have reported one of them during the read, so the list is
+    /// then incomplete until the next read.
+    fn retain_subkeys_of(&mut self, read: &[&Record]) {
+        let subkeys = BTreeSet::from_iter(read.iter().map(|record| record.subkey()));
+        let before = self.records.len();
+        self.records.retain(|subkey, _| subkeys.contains(subkey));
+
+        if self.records.len() < before {
+            self.bytes = self.records().map(|record| record.as_bytes().len()).sum();
+            self.is_complete = false;
+            self.revision += 1;
+        }
+    }
+
+    fn max_bytes(&self) -> usize {
+        self.client.map_or(MAX_BYTES, |_| MAX_CLIENT_BYTES)
     }
 
     /// Returns whether the view has changed.
@@ -150,7 +187,7 @@ impl View {
     }
 
     fn has_space(&self, record: &Record, holder: Option<NodeId>) -> bool {
-        let max_bytes = self.client.map_or(MAX_BYTES, |_| MAX_CLIENT_BYTES);
+        let max_bytes = self.max_bytes();
         let bytes = self.bytes + record.as_bytes().len();
         if let Some((held, _)) = self.records.get(&record.subkey()) {
             return bytes - held.as_bytes().len() <= max_bytes;
@@ -162,5 +199,46 @@ impl View {
         bytes <= max_bytes
             && self.records.len() < MAX_SUBKEYS
             && (holder.is_none() || added.count() < MAX_PER_HOLDER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use kad_core::{Announcement, Keypair, NetworkId, Parameters, Rules};
+
+    use super::*;
+
+    const NOW: UnixTime = UnixTime::from_secs(1_000_000);
+
+    fn provider(number: usize) -> Record {
+        let parameters = Parameters::default();
+        let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+        let keypair = Keypair::from_secret(blake3::hash(&number.to_be_bytes()).as_bytes());
+        let announcement = Announcement {
+            key: Key::default(),
+            version: 1,
+            issued: NOW,
+            expiry: NOW + Duration::from_secs(3600),
+            payload: Some(b""),
+        };
+        Record::provider(&keypair, &announcement, &rules, NOW).unwrap()
+    }
+
+    #[test]
+    fn reads_of_made_up_providers_leave_space_for_the_changes_of_a_holder() {
+        let mut view = View::new(Key::default(), Kind::Provider);
+        let made_up = Vec::from_iter((0..MAX_SUBKEYS).map(provider));
+        for read in made_up.chunks(1024) {
+            view.merge_read(&Vec::from_iter(read), NOW);
+        }
+
+        let holder = Some(NodeId::default());
+        assert!(view.merge(&provider(MAX_SUBKEYS), holder, NOW));
+        assert!(
+            view.records()
+                .any(|record| *record == provider(MAX_SUBKEYS))
+        );
     }
 }
