@@ -59,7 +59,7 @@ impl fmt::Display for RecordError {
             Self::FromTheFuture => "the record was issued in the future",
             Self::Denied => "the node's policy denies the record",
             Self::Postponed => "the node cannot validate the record yet",
-            Self::NotACluster => "only a cluster stores permanent pairs",
+            Self::NotACluster => "only a cluster accepts the expiry of this pair",
             Self::Invalid("") => "the record is not valid for its type",
             Self::Invalid(reason) => return write!(f, "invalid record: {reason}"),
         })

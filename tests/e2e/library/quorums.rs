@@ -13,7 +13,7 @@ use super::operations::assert_fails;
 use super::operations::drivers::{
     KINDS, LATENCY, Note, Read, Write, address, builder, describe, get, put,
 };
-use crate::support::{HOUR, MINUTE, keypair, leases, noise, replicas, socket};
+use crate::support::{HOUR, MINUTE, keypair, leases, noise, replicas, socket, with_k};
 
 const TYPED: Kind = Kind::Application(Note::ID);
 
@@ -568,6 +568,35 @@ fn holders_without_space_for_a_newer_version_do_not_confirm_the_old_version() {
             }
         }
     });
+}
+
+#[test]
+fn full_holders_whose_clocks_are_ahead_do_not_confirm_the_old_version() {
+    for seed in 6..=8 {
+        testing::run(seed, async |network| {
+            let private = || with_k(4).network_kind(NetworkKind::Private);
+            let full = start(&network, 3, private().max_storage(60_000)).await;
+            let keys = Vec::from_iter((0..8).map(|number| number.to_string()));
+            for key in &keys {
+                let put = full[0].put(key, "old").ttl(HOUR);
+                put.wait_for_all().await.unwrap();
+            }
+
+            let added = start(&network, 5, private()).await;
+            for node in &full {
+                network.set_clock_offset(node, 20 * 60);
+            }
+            network.sleep(2 * MINUTE).await;
+
+            for key in &keys {
+                let stored = added[0].put(key, noise(1, 60_000)).await.unwrap();
+                for reader in &full {
+                    let pair = reader.get(key).await.unwrap().unwrap();
+                    assert_eq!(pair.version, stored.version, "seed {seed}, key {key}");
+                }
+            }
+        });
+    }
 }
 
 #[test]

@@ -165,9 +165,13 @@ impl<A: Address> FindValueTask<A> {
             return false;
         }
 
-        let of_peers = self.answers.values().map(|&(_, coverage)| coverage);
-        let coverages = of_peers.chain(self.local_answer);
-        let full = coverages.filter(|&coverage| coverage == Coverage::Partial);
+        let of_peers = self.answers.values();
+        let of_peers = of_peers.map(|(peer, coverage)| (Some(peer.id), *coverage));
+        let answers = of_peers.chain(self.local_answer.map(|coverage| (None, coverage)));
+        let full = answers.filter(|&(node, coverage)| {
+            matches!(coverage, Coverage::Partial | Coverage::ClockAhead)
+                && self.vote(node, coverage, Evidence::Any) == Vote::Yes
+        });
 
         let answered = tally.votes(Vote::Yes);
         let silent = tally.replication_factor().saturating_sub(answered);
@@ -252,7 +256,8 @@ impl<A: Address> FindValueTask<A> {
             // Like an invalid record, a record with a wrong date does not void the rest of a list.
             Coverage::WrongClock if is_list && has_records => true,
             // A store has only one version of a record, so the clock has hidden no newer version.
-            Coverage::ClockAhead if has_records && !is_list => true,
+            // The node may also be full or joining, though, which its answer cannot say.
+            Coverage::ClockAhead if has_records && !is_list => false,
             Coverage::WrongClock | Coverage::ClockAhead => return Vote::No(Reason::Clock),
             Coverage::Postponed if !is_list => return Vote::No(Reason::Undecided),
             // The result of a list says that it is not complete.
