@@ -15,12 +15,13 @@ use kad_net::quic::NodeAddress;
 
 use crate::NodeError;
 
-/// Subkeys that one holder may add to a view: four times what it stores by default.
-const MAX_PER_HOLDER: usize = 1024;
-
 /// Subkeys in a view. At any limit, expired records and withdrawals give way; then new subkeys are
 /// ignored.
-const MAX_SUBKEYS: usize = 4 * MAX_PER_HOLDER;
+const MAX_SUBKEYS: usize = 4096;
+
+/// One holder may use a quarter of the subkeys and of the bytes of a list. Reads fetch its further
+/// records.
+const HOLDER_QUOTA_DIVISOR: usize = 4;
 
 /// Bytes of the records in a view: 32 MiB, twice what a read collects.
 const MAX_BYTES: usize = 32 << 20;
@@ -33,7 +34,8 @@ pub(super) struct View {
     pub(super) kind: Kind,
     /// The client of a gateway that has started the watch; `None` for the application.
     pub(super) client: Option<Source>,
-    /// By subkey, with the holder that has added the subkey; `None` for a read.
+    /// By subkey, with the holder whose quota this version uses; `None` after a read or a second
+    /// holder has returned it.
     records: BTreeMap<Subkey, (Record, Option<NodeId>)>,
     bytes: usize,
     /// The number of changes so far.
@@ -136,10 +138,13 @@ impl View {
         if (slot.key, slot.kind) != (self.key, self.kind) {
             return false;
         }
-        if let Some((held, _)) = self.records.get(&slot.subkey)
+        if let Some((held, sender)) = self.records.get_mut(&slot.subkey)
             && held.expiry() > now
             && precedence(record, held).is_le()
         {
+            if held == record && *sender != holder {
+                *sender = None;
+            }
             return false;
         }
         if !self.has_space(record, holder) {
@@ -151,9 +156,9 @@ impl View {
             }
             return std::mem::replace(&mut self.is_complete, false);
         }
-        let added_by = self.remove(slot.subkey).unwrap_or(holder);
+        self.remove(slot.subkey);
         self.bytes += record.as_bytes().len();
-        self.records.insert(slot.subkey, (record.clone(), added_by));
+        self.records.insert(slot.subkey, (record.clone(), holder));
         self.revision += 1;
         true
     }
@@ -170,42 +175,51 @@ impl View {
         }
     }
 
-    /// Returns the holder that had added the subkey.
-    fn remove(&mut self, subkey: Subkey) -> Option<Option<NodeId>> {
-        let (record, added_by) = self.records.remove(&subkey)?;
-        self.bytes -= record.as_bytes().len();
-        Some(added_by)
+    fn remove(&mut self, subkey: Subkey) {
+        if let Some((record, _)) = self.records.remove(&subkey) {
+            self.bytes -= record.as_bytes().len();
+        }
     }
 
     fn remove_ended(&mut self, holder: Option<NodeId>, now: UnixTime) {
         // A holder must not be able to displace the withdrawals that other holders have reported.
         let is_full = self.records.len() >= MAX_SUBKEYS;
-        self.records.retain(|_, (record, added_by)| {
-            record.is_live(now) || record.is_tombstone() && !is_full && *added_by != holder
+        self.records.retain(|_, (record, sender)| {
+            record.is_live(now) || record.is_tombstone() && !is_full && *sender != holder
         });
         self.bytes = self.records().map(|record| record.as_bytes().len()).sum();
     }
 
     fn has_space(&self, record: &Record, holder: Option<NodeId>) -> bool {
-        let max_bytes = self.max_bytes();
-        let bytes = self.bytes + record.as_bytes().len();
-        if let Some((held, _)) = self.records.get(&record.subkey()) {
-            return bytes - held.as_bytes().len() <= max_bytes;
+        let replaced = self.records.get(&record.subkey());
+        let replaced_bytes = replaced.map_or(0, |(held, _)| held.as_bytes().len());
+        let bytes = self.bytes - replaced_bytes + record.as_bytes().len();
+
+        bytes <= self.max_bytes()
+            && (replaced.is_some() || self.records.len() < MAX_SUBKEYS)
+            && holder.is_none_or(|holder| self.is_within_quota(record, holder))
+    }
+
+    fn is_within_quota(&self, record: &Record, holder: NodeId) -> bool {
+        let subkey = record.subkey();
+        let mut subkeys = 1;
+        let mut bytes = record.as_bytes().len();
+        for (other_subkey, (other, sender)) in &self.records {
+            if *sender == Some(holder) && *other_subkey != subkey {
+                subkeys += 1;
+                bytes += other.as_bytes().len();
+            }
         }
-        let added = self
-            .records
-            .values()
-            .filter(|(_, added_by)| *added_by == holder);
-        bytes <= max_bytes
-            && self.records.len() < MAX_SUBKEYS
-            && (holder.is_none() || added.count() < MAX_PER_HOLDER)
+
+        // The largest record exceeds the quota of a gateway's client, and must still arrive.
+        let max_bytes = self.max_bytes() / HOLDER_QUOTA_DIVISOR;
+        subkeys <= MAX_SUBKEYS / HOLDER_QUOTA_DIVISOR && (subkeys == 1 || bytes <= max_bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
+    use kad_core::record::MAX_PROVIDER_PAYLOAD;
     use kad_core::{Announcement, Keypair, NetworkId, Parameters, Rules};
 
     use super::*;
@@ -213,15 +227,19 @@ mod tests {
     const NOW: UnixTime = UnixTime::from_secs(1_000_000);
 
     fn provider(number: usize) -> Record {
+        announcement(number, 1, Some(b""))
+    }
+
+    fn announcement(number: usize, version: u64, payload: Option<&[u8]>) -> Record {
         let parameters = Parameters::default();
         let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
         let keypair = Keypair::from_secret(blake3::hash(&number.to_be_bytes()).as_bytes());
         let announcement = Announcement {
             key: Key::default(),
-            version: 1,
+            version,
             issued: NOW,
-            expiry: NOW + Duration::from_secs(3600),
-            payload: Some(b""),
+            expiry: NOW + parameters.max_ttl,
+            payload,
         };
         Record::provider(&keypair, &announcement, &rules, NOW).unwrap()
     }
@@ -240,5 +258,40 @@ mod tests {
             view.records()
                 .any(|record| *record == provider(MAX_SUBKEYS))
         );
+    }
+
+    #[test]
+    fn one_holder_cannot_use_up_the_bytes_of_a_list() {
+        let payload = [0; MAX_PROVIDER_PAYLOAD];
+        let hostile = Some(NodeId::default());
+        let honest = Some(NodeId::from_limbs([1; 4]));
+
+        // The hostile holder adds large entries, or enlarges the entries of a read.
+        for read in [0, 500] {
+            let mut view = View::for_client(Key::default(), Kind::Provider, Source::UNKNOWN);
+            let small = Vec::from_iter((0..read).map(provider));
+            view.merge_read(&Vec::from_iter(&small), NOW);
+            for number in 0..1000 {
+                view.merge(&announcement(number, 2, Some(&payload)), hostile, NOW);
+            }
+
+            assert!(view.merge(&announcement(1000, 1, Some(&payload)), honest, NOW));
+        }
+    }
+
+    #[test]
+    fn a_holder_cannot_displace_a_withdrawal_that_a_second_holder_has_sent() {
+        let hostile = Some(NodeId::default());
+        let honest = Some(NodeId::from_limbs([1; 4]));
+        let mut view = View::new(Key::default(), Kind::Provider);
+        let withdrawal = announcement(0, 2, None);
+        view.merge(&withdrawal, hostile, NOW);
+        view.merge(&withdrawal, honest, NOW);
+
+        for number in 1..=MAX_SUBKEYS / HOLDER_QUOTA_DIVISOR + 1 {
+            view.merge(&provider(number), hostile, NOW);
+        }
+        view.merge(&provider(0), hostile, NOW);
+        assert!(view.records().any(|record| *record == withdrawal));
     }
 }
