@@ -60,7 +60,7 @@ impl Apps {
     /// fails if either is set.
     ///
     /// The file replaces [`Builder::keypair`], [`Builder::network`] and [`Builder::parameters`], adds
-    /// bootstrap nodes, and has the defaults of [`Builder::replication_factor`] and of the
+    /// bootstrap nodes, and has the defaults of [`Builder::chunk_replicas`] and of the
     /// [`parity`](Self::parity). The kind of network is
     /// [`NetworkKind::Cluster`](kad_dht::NetworkKind::Cluster). The node stores for others only if
     /// its certificate says so.

@@ -79,7 +79,7 @@ pub struct Builder {
     /// At the start of the node, it is removed unless the node is standalone.
     standalone_key: Option<Keypair>,
     parameters: Parameters,
-    replication_factor: Option<usize>,
+    chunk_replicas: Option<usize>,
 
     listen: Vec<SocketAddr>,
     default_port: u16,
@@ -130,7 +130,7 @@ impl Default for Builder {
             is_kind_declared: false,
             standalone_key: None,
             parameters: Parameters::default(),
-            replication_factor: None,
+            chunk_replicas: None,
 
             listen: Vec::new(),
             default_port: 0,
@@ -217,6 +217,7 @@ impl Builder {
     /// standalone node listens on loopback, uses no mDNS, and accepts only nodes that
     /// [join it](Self::join_standalone) with this key. It trusts them with its whole store, and
     /// records no kind of network. Default: such a node is in the open network [`DEFAULT_NETWORK`].
+    #[doc(hidden)]
     #[must_use]
     pub fn standalone_by_default(mut self, key: Keypair) -> Self {
         self.standalone_key = Some(key);
@@ -225,6 +226,7 @@ impl Builder {
 
     /// Connects only to the [standalone](Self::standalone_by_default) node with this key, as
     /// another process on its machine.
+    #[doc(hidden)]
     #[must_use]
     pub fn join_standalone(mut self, key: Keypair) -> Self {
         self.local_authority = Some(key);
@@ -243,9 +245,11 @@ impl Builder {
     /// the parts of large objects, from 1 to k. Default: a quarter of k, so 5. Give all nodes of a
     /// network the same number. Keys do not depend on it: after an increase, repair makes the
     /// missing replicas, and after a decrease, the surplus replicas expire.
+    ///
+    /// The replication factor of all other records is [`Parameters::k`].
     #[must_use]
-    pub fn replication_factor(mut self, replication_factor: usize) -> Self {
-        self.replication_factor = Some(replication_factor);
+    pub fn chunk_replicas(mut self, replicas: usize) -> Self {
+        self.chunk_replicas = Some(replicas);
         self
     }
 
@@ -262,6 +266,7 @@ impl Builder {
     /// The UDP port of a node without a [listening address](Self::listen). Unlike an address, it
     /// selects no network. If the port is in use, the node logs a warning and takes a free port.
     /// Default 0: any free port.
+    #[doc(hidden)]
     #[must_use]
     pub fn default_port(mut self, port: u16) -> Self {
         self.default_port = port;

@@ -210,6 +210,7 @@ impl NodeError {
     }
 
     /// Marks the error of a write whose record was sent.
+    #[doc(hidden)]
     #[must_use]
     pub fn unconfirmed(self) -> Self {
         match self {

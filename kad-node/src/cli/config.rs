@@ -450,7 +450,7 @@ impl Settings {
         let mut builder = daemon::builder()
             .network(self.network())
             .parameters(self.parameters)
-            .replication_factor(core.chunk_replicas)
+            .chunk_replicas(core.chunk_replicas)
             .stores(core.stores)
             .tune(move |config| {
                 config.refresh_interval = core.refresh_interval;

@@ -31,7 +31,7 @@ impl Validator for Refuser {
 /// A node of a network in which `k` nodes hold each record, and `replicas` nodes each chunk.
 fn builder(k: u16, replicas: usize) -> Builder {
     with_apps(with_k(k))
-        .replication_factor(replicas)
+        .chunk_replicas(replicas)
         .network_kind(NetworkKind::Cluster)
 }
 

@@ -232,7 +232,7 @@ fn replicas_are_counted_and_verified_in_an_open_network_with_many_regions() {
         let builder = || {
             with_apps(Node::builder())
                 .parameters(parameters)
-                .replication_factor(5)
+                .chunk_replicas(5)
         };
         let nodes = network.start_apps(60, builder()).await.unwrap();
         let bytes = noise(0, 80 * CHUNK);

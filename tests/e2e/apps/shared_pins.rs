@@ -368,13 +368,13 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
     let machines = Machines::new(kad_node::DEFAULT_TTL);
     let a = machines
         .builder("a", &[])
-        .replication_factor(1)
+        .chunk_replicas(1)
         .spawn_app()
         .await
         .unwrap();
     let b = machines
         .builder("b", std::slice::from_ref(&a))
-        .replication_factor(1)
+        .chunk_replicas(1)
         .spawn_app()
         .await
         .unwrap();

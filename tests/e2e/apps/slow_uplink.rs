@@ -14,7 +14,7 @@ const HOLDERS: usize = 9;
 #[test]
 fn a_file_reaches_all_holders_over_a_slow_uplink_without_timeouts() {
     testing::run(1, async |network| {
-        let builder = with_apps(Node::builder()).replication_factor(HOLDERS);
+        let builder = with_apps(Node::builder()).chunk_replicas(HOLDERS);
         network.start_apps(HOLDERS, builder.clone()).await.unwrap();
         let client = network
             .start_behind(builder.mode(ModePolicy::Client), AccessLink::ADSL)

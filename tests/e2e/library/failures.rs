@@ -204,6 +204,6 @@ fn tuning_cannot_change_a_setting_that_has_its_own_setter() {
             matches!(refused, Err(SpawnError::Parameters(_))),
             "{refused:?}"
         );
-        network.start(builder.replication_factor(2)).await.unwrap();
+        network.start(builder.chunk_replicas(2)).await.unwrap();
     });
 }

@@ -153,7 +153,7 @@ fn the_writer_takes_the_replica_of_a_chunk_that_a_full_holder_refuses() {
         for (n, max_storage) in [(1, 100_000_000), (2, 100_000), (3, 100_000_000)] {
             let builder = trusting()
                 .keypair(Keypair::from_secret(&[n; 32]))
-                .replication_factor(2)
+                .chunk_replicas(2)
                 .max_storage(max_storage);
             nodes.push(network.start_app(with_apps(builder)).await.unwrap());
         }

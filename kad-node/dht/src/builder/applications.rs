@@ -30,7 +30,7 @@ pub struct ClosedNetwork {
     pub keypair: Keypair,
     /// Decides which nodes are admitted.
     pub gate: Gate,
-    /// The default of [`Builder::replication_factor`].
+    /// The default of [`Builder::chunk_replicas`].
     pub replication_factor: usize,
     /// Whether the network lets this node store for other nodes.
     pub stores: bool,
@@ -69,7 +69,7 @@ impl Builder {
         self.parameters = network.parameters;
         self.network_kind = Some(NetworkKind::Cluster);
         self.is_kind_declared = true;
-        self.replication_factor
+        self.chunk_replicas
             .get_or_insert_with(|| network.replication_factor.min(network.parameters.k.into()));
         self.stores &= network.stores;
         self.peers.extend(network.bootstrap.iter().cloned());

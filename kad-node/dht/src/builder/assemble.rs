@@ -369,7 +369,7 @@ impl Builder {
         config.optional_classes = self.types.classes();
         config.client_mode = mode == Mode::Client;
         config.stores = self.stores;
-        config.chunk_replicas = self.replication_factor.unwrap_or(config.chunk_replicas);
+        config.chunk_replicas = self.chunk_replicas.unwrap_or(config.chunk_replicas);
         config.network_kind = self.network_kind.unwrap_or_default();
         config.adopts_network_kind =
             !self.is_kind_declared && (self.mode == crate::ModePolicy::Client || !self.stores);
@@ -410,7 +410,7 @@ impl Builder {
             tune(&mut config);
             if reserved(&config) != before {
                 return Err(SpawnError::Parameters(
-                    "`tune` changes a setting that has its own setter; use `parameters`, `replication_factor`, \
+                    "`tune` changes a setting that has its own setter; use `parameters`, `chunk_replicas`, \
                      `stores`, `mode` or `network_kind`",
                 ));
             }

@@ -76,8 +76,7 @@ impl Diagnostics<'_> {
         self.node.inner.network
     }
 
-    /// Whether the node belongs to no network; see
-    /// [`Builder::standalone_by_default`](crate::Builder::standalone_by_default).
+    /// Whether the node belongs to no network, like a daemon that was started without one.
     #[must_use]
     pub fn is_standalone(self) -> bool {
         self.node.inner.is_standalone
