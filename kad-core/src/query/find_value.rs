@@ -206,17 +206,20 @@ impl<A: Address> FindValueTask<A> {
 
     /// Whether further pages are of no use.
     fn has_enough_subkeys(&self) -> bool {
-        self.has_reached_limit() && !self.may_be_crowded_out()
+        self.has_reached_limit() && !self.needs_pages_of_other_subnets()
     }
 
-    /// Whether most subkeys are from a single subnet, which may have made them up, while holders in
-    /// other subnets have further pages.
-    fn may_be_crowded_out(&self) -> bool {
+    /// Whether a limit was reached with subkeys from a single subnet, while holders in other subnets
+    /// have further pages. That subnet may have made its subkeys up, or may replay announcements
+    /// whose withdrawals are on these pages.
+    fn needs_pages_of_other_subnets(&self) -> bool {
         if self.policy.kind.is_trusted() {
             return false;
         }
-        let Some(dominant) = self.versions.dominant_source() else {
-            return false;
+        let dominant = self.versions.dominant_source();
+        let wanted = match self.read {
+            Read::Providers(wanted) if !self.versions.is_full() => wanted,
+            _ => 0,
         };
 
         let waiting = self.pages.iter().map(|(holder, _)| holder);
@@ -224,8 +227,11 @@ impl<A: Address> FindValueTask<A> {
             .reading
             .iter()
             .filter_map(|(id, _)| self.answers.get(id));
-        let mut holders = waiting.chain(reading.map(|(holder, _)| holder));
-        holders.any(|holder| Source::of(holder) != dominant)
+        let holders = waiting.chain(reading.map(|(holder, _)| holder));
+        holders.map(Source::of).any(|source| {
+            dominant.is_some_and(|dominant| dominant != source)
+                || self.versions.live_with(source).take(wanted).count() < wanted
+        })
     }
 
     fn has_reached_limit(&self) -> bool {

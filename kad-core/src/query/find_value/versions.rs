@@ -163,6 +163,14 @@ impl Versions {
         all.into_iter().map(|newest| &newest.record).collect()
     }
 
+    /// The records, without tombstones, whose subkeys this subnet or several subnets have sent.
+    pub(super) fn live_with(&self, source: Source) -> impl Iterator<Item = &Record> {
+        let all = self.newest.values();
+        all.filter(move |newest| newest.sole_source.is_none_or(|sole| sole == source))
+            .map(|newest| &newest.record)
+            .filter(|record| !record.is_tombstone())
+    }
+
     /// The newest versions of which a holder has sent an older version. Each comes with the index
     /// of its first sender, and with the outdated holders.
     pub(super) fn outdated(&self) -> impl Iterator<Item = (&Record, usize, HolderSet)> {
