@@ -13,8 +13,8 @@ use kad_net::wire::{Codec, Scope};
 use kad_net::{Reply as _, Transport as _};
 use kad_node::testing::{self, Network};
 use kad_node::{
-    Contact, Decision, Key, Listing, ModePolicy, NetworkKind, Node, NodeId, Provider, Record,
-    RecordError, topic_key,
+    Change, Contact, Decision, Key, Listing, ModePolicy, NetworkKind, Node, NodeId, Provider,
+    Record, RecordError, topic_key,
 };
 use tokio::time::timeout;
 
@@ -46,19 +46,21 @@ enum Reads {
     FalseDigest,
     /// With a page of providers that it has just made up.
     MadeUpProviders(Node),
+    /// With these records as its only page.
+    Page(Vec<Record>),
 }
 
 impl Reads {
     async fn page(&self, query: FindValue) -> Vec<Found> {
-        match self {
-            Self::MadeUpProviders(node) if query.want == Want::Record => {
-                let mut records =
-                    Vec::from_iter((0..64).map(|_| made_up_provider(node, query.key)));
-                records.sort_by_key(|record| query.page_position(record.subkey()));
-                records.into_iter().map(Found::Record).collect()
+        let mut records = match (self, query.want) {
+            (Self::MadeUpProviders(node), Want::Record) => {
+                Vec::from_iter((0..64).map(|_| made_up_provider(node, query.key)))
             }
-            _ => Vec::from_iter(self.answer(query).await),
-        }
+            (Self::Page(records), Want::Record) => records.clone(),
+            _ => return Vec::from_iter(self.answer(query).await),
+        };
+        records.sort_by_key(|record| query.page_position(record.subkey()));
+        records.into_iter().map(Found::Record).collect()
     }
 
     async fn answer(&self, query: FindValue) -> Option<Found> {
@@ -76,7 +78,7 @@ impl Reads {
             (Self::Replica(record), Want::Record | Want::Replica) => {
                 Some(Found::Record(record.clone()))
             }
-            (Self::FalseDigest, Want::Digest) | (Self::MadeUpProviders(_), _) => {
+            (Self::FalseDigest, Want::Digest) | (Self::MadeUpProviders(_) | Self::Page(_), _) => {
                 Some(Found::Digest {
                     version: u64::MAX,
                     digest: [1; 32],
@@ -285,7 +287,12 @@ fn the_25_ids_of_one_address_fail_no_record_of_a_large_batch() {
 
 fn made_up_provider(node: &Node, key: Key) -> Record {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let provider = keypair(NEXT.fetch_add(1, Ordering::Relaxed));
+    announcement(node, key, NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
+/// The first announcement of the provider with this number.
+fn announcement(node: &Node, key: Key, number: u16) -> Record {
+    let provider = keypair(number);
     let announcement = Announcement {
         key,
         version: 1,
@@ -341,6 +348,74 @@ fn made_up_providers_from_one_address_hide_no_provider_from_reads_and_watches() 
 }
 
 #[test]
+fn a_read_with_a_limit_lists_no_withdrawn_provider_that_one_subnet_replays() {
+    testing::run(17, async |network| {
+        let nodes = start(&network, 5, builder()).await;
+        let key = topic_key("topic");
+        let records = Vec::from_iter((0..150).map(|number| announcement(&nodes[0], key, number)));
+        for (record, node) in records.iter().zip(nodes.iter().cycle()) {
+            node.put_record(record.clone()).await.unwrap();
+        }
+        let withdrawn = Vec::from_iter((0..40).map(keypair));
+        for (provider, node) in withdrawn.iter().zip(nodes.iter().cycle()) {
+            let withdrawal = node.providers().withdraw(key).owner(provider);
+            withdrawal.await.unwrap();
+        }
+
+        let replays = Reads::Page(records[..40].to_vec());
+        hostile_ids(&network, &nodes, key, 1, Verdict::Stored, replays).await;
+        let client = network.start(builder().mode(ModePolicy::Client));
+        let client = client.await.unwrap();
+        for limit in [3, 50, 60, 70, 100] {
+            let found = client.providers().get(key).limit(limit).await.unwrap();
+            assert_eq!(found.len(), limit);
+            for provider in &withdrawn {
+                assert!(found.iter().all(|found| found.id != provider.node_id()));
+            }
+        }
+    });
+}
+
+/// A version of the pair `a` that a stranger signs now, and that holders drop after 3 s.
+fn brief_pair(node: &Node) -> Record {
+    let rules = node.rules();
+    let now = node.now();
+    let ttl = Duration::from_secs(3);
+    let mut version = next_key_value(None, b"a", Some(b"brief"), ttl, rules, now);
+    version.expiry = version.end;
+    Record::key_value(&keypair(2), &version, rules, now).unwrap()
+}
+
+#[test]
+fn one_holder_cannot_revive_a_deleted_pair_in_a_watch() {
+    testing::run(18, async |network| {
+        let nodes = start(&network, 2, builder()).await;
+        // Unlike the nodes of an open network, this holder accepts a version that expires early.
+        let faulty = builder().network_kind(NetworkKind::Private);
+        start(&network, 1, faulty).await;
+        let old = pair(&nodes[0], "old");
+        nodes[0].put_record(old.clone()).await.unwrap();
+        nodes[0].delete("a").wait_for_all().await.unwrap();
+
+        let client = network.start(builder().mode(ModePolicy::Client));
+        let watch = client.await.unwrap().watch("a").unwrap();
+        let values = watch.filter_map(|change| match change {
+            Ok(Change::Written(pair)) => ready(Some(pair.value)),
+            _ => ready(None),
+        });
+        let values = values.take_until(tokio::time::sleep(3 * MINUTE));
+        let values = tokio::spawn(values.collect::<Vec<_>>());
+
+        network.sleep(MINUTE).await;
+        let brief = brief_pair(&nodes[0]);
+        nodes[0].put_record(brief).await.unwrap_err();
+        network.sleep(MINUTE).await;
+        nodes[0].put_record(old).await.unwrap_err();
+        assert_eq!(values.await.unwrap(), ["brief"]);
+    });
+}
+
+#[test]
 fn a_stranger_cannot_replace_a_tombstone_with_a_version_that_expires_early() {
     testing::run(16, async |network| {
         let nodes = start(&network, 4, builder()).await;
@@ -352,13 +427,7 @@ fn a_stranger_cannot_replace_a_tombstone_with_a_version_that_expires_early() {
         writer.delete("a").wait_for_all().await.unwrap();
         network.sleep(MINUTE).await;
 
-        let rules = stranger.rules();
-        let now = stranger.now();
-        let ttl = Duration::from_secs(3);
-        let mut version = next_key_value(None, b"a", Some(b"brief"), ttl, rules, now);
-        version.expiry = version.end;
-        let brief = Record::key_value(&keypair(2), &version, rules, now).unwrap();
-        stranger.put_record(brief).await.unwrap_err();
+        stranger.put_record(brief_pair(stranger)).await.unwrap_err();
 
         network.sleep(MINUTE).await;
         stranger.put_record(old).await.unwrap_err();

@@ -321,9 +321,13 @@ impl Requester {
                     continue;
                 }
             }
-            for Subscriber { view, revision, .. } in
-                self.subscribers.get_mut(&filter).into_iter().flatten()
-            {
+            let Some(subscribers) = self.subscribers.get_mut(&filter) else {
+                continue;
+            };
+
+            // A watch whose subscription ends reads again, and so asks the other holders.
+            subscribers.retain(|subscriber| !subscriber.view.borrow().would_go_back(record, now));
+            for Subscriber { view, revision, .. } in subscribers {
                 view.send_if_modified(|view| view.merge(record, Some(self.holder.id), now));
                 let current = view.borrow().revision;
                 has_news |= std::mem::replace(revision, current) < current;

@@ -2,8 +2,10 @@
 //!
 //! Reads and holders only add to a view, and the greater version wins until it expires. So the order
 //! of arrival does not matter, and a holder cannot bring back an old version or a provider that has
-//! withdrawn. Only a view that is half full drops the subkeys that its latest read lacks, as made-up
-//! subkeys would otherwise fill it for as long as their TTL.
+//! withdrawn. After an expiry, only a read can return to a smaller version.
+//!
+//! A view that is half full shrinks to the size of its latest read, as made-up subkeys would otherwise
+//! fill it for as long as their TTL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,11 +99,14 @@ impl View {
     }
 
     fn merge_read(&mut self, read: &[&Record], now: UnixTime) {
+        let mut outdated = BTreeSet::new();
         if self.kind.has_subkeys() && self.would_be_half_full(read) {
-            self.retain_subkeys_of(read);
+            outdated = self.shrink_to(read);
         }
         for record in read {
-            self.merge(record, None, now);
+            if !outdated.contains(&record.subkey()) {
+                self.merge(record, None, now);
+            }
         }
     }
 
@@ -114,22 +119,44 @@ impl View {
             || self.bytes + added_bytes > self.max_bytes() / 2
     }
 
-    /// Drops all other subkeys. A holder may have reported one of them during the read, so the list is
-    /// then incomplete until the next read.
-    fn retain_subkeys_of(&mut self, read: &[&Record]) {
-        let subkeys = BTreeSet::from_iter(read.iter().map(|record| record.subkey()));
+    /// Drops the records that a read lacks, or has in a shorter version. A holder may have reported
+    /// such a record during the read, so the list is then incomplete until the next read.
+    ///
+    /// Returns the subkeys whose dropped version was newer than the version of the read.
+    fn shrink_to(&mut self, read: &[&Record]) -> BTreeSet<Subkey> {
+        let read = BTreeMap::from_iter(read.iter().map(|&record| (record.subkey(), record)));
+        let mut outdated = BTreeSet::new();
         let before = self.records.len();
-        self.records.retain(|subkey, _| subkeys.contains(subkey));
+        self.records.retain(|subkey, (held, _)| {
+            let Some(found) = read.get(subkey) else {
+                return false;
+            };
+            let is_longer = held.as_bytes().len() > found.as_bytes().len();
+            if is_longer && precedence(held, found).is_gt() {
+                outdated.insert(*subkey);
+            }
+            !is_longer
+        });
 
         if self.records.len() < before {
             self.bytes = self.records().map(|record| record.as_bytes().len()).sum();
             self.is_complete = false;
             self.revision += 1;
         }
+        outdated
     }
 
     fn max_bytes(&self) -> usize {
         self.client.map_or(MAX_BYTES, |_| MAX_CLIENT_BYTES)
+    }
+
+    /// Whether the record would replace a greater version that has expired. A single holder must not
+    /// cause that, as it may have made up that version to make the view forget a deletion.
+    pub(super) fn would_go_back(&self, record: &Record, now: UnixTime) -> bool {
+        let held = self.records.get(&record.subkey());
+        record.key() == self.key
+            && held
+                .is_some_and(|(held, _)| held.expiry() <= now && precedence(record, held).is_lt())
     }
 
     /// Returns whether the view has changed.
@@ -293,5 +320,20 @@ mod tests {
         }
         view.merge(&provider(0), hostile, NOW);
         assert!(view.records().any(|record| *record == withdrawal));
+    }
+
+    #[test]
+    fn short_old_versions_in_a_read_keep_no_long_versions_in_a_full_view() {
+        let payload = [0; MAX_PROVIDER_PAYLOAD];
+        let long = Vec::from_iter((0..300).map(|number| announcement(number, 2, Some(&payload))));
+        let mut view = View::for_client(Key::default(), Kind::Provider, Source::UNKNOWN);
+        view.merge_read(&Vec::from_iter(&long), NOW);
+        let oldest = provider(0);
+
+        let honest = announcement(300, 1, Some(&payload));
+        let short = Vec::from_iter((0..300).map(provider));
+        view.merge_read(&Vec::from_iter(short.iter().chain([&honest])), NOW);
+        assert!(view.records().any(|record| *record == honest));
+        assert!(!view.records().any(|record| *record == oldest));
     }
 }
