@@ -50,7 +50,7 @@ impl fmt::Display for RecordError {
             Self::UnknownVersion => "unknown version of the record layout",
             Self::UnknownKind => "this node does not have this type of record",
             Self::TooLarge => "the value is larger than the network allows",
-            Self::SaltTooLong => "a salt must have at most 64 bytes",
+            Self::SaltTooLong => "the name of a signed record must have at most 64 bytes",
             Self::BadKeyLength => "a key must have 1 to 1024 bytes",
             Self::WrongKey => "the value does not hash to the key",
             Self::BadSignature => "the signature does not verify",

@@ -18,9 +18,9 @@ use crate::local_store::DiskSpace;
 use crate::{AppNode, NodeAddress, NodeError};
 
 /// What the status says about a node that belongs to no network.
-pub(crate) const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, run 'kad-node member \
-     init NAME', and then 'kad-node member add NAME'; to join a network, run 'kad-node member join \
-     FILE'";
+pub(crate) const STANDALONE_HINT: &str = "the node is standalone, and accepts no peers; to add a second machine, start both nodes with \
+     --network NAME, and the second node with --bootstrap ADDRESS; for a network of members, run \
+     'kad-node member init NAME' or 'kad-node member join FILE'";
 
 /// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are
 /// refused.

@@ -39,7 +39,7 @@ Examples:
 
 Exit status:
   0  healthy: the records have their replicas, all pinned files can be read, and any one machine may now be lost
-  1  degraded: records lack replicas or are left to fetch, a pinned file is incomplete, or a machine does not answer
+  1  degraded: records lack replicas or are left to fetch, a pinned file is incomplete, a machine does not answer, or the network has no other node
   3  unhealthy: the node is not running, its store fails, or it cannot join its network")]
 pub(crate) struct Args {
     /// Wait until the node is running and healthy

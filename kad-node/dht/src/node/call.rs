@@ -49,7 +49,7 @@ pub enum CallError {
     #[error("the handler of the peer has no answer")]
     NoAnswer,
     /// The handler has panicked, has missed its deadline, or has returned too many bytes.
-    #[error("the handler of the peer has failed, or its answer exceeds 256 KiB")]
+    #[error("the handler of the peer has failed, has timed out, or has returned over 256 KiB")]
     HandlerFailed,
     /// No answer has arrived within 30 s. The handler may have run.
     #[error("no answer in {} seconds", CALL_TIMEOUT.as_secs())]
