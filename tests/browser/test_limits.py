@@ -18,7 +18,7 @@ from lab.topology import Lab
 from network import Node, request, run
 from nkad import wire
 from nkad.records import Identity, Immutable, Network, Provider, chosen_key
-from processes import SECONDS, Process
+from processes import SECONDS, Process, until
 
 GET = "outcome(dht.get('city'))"
 PUT = "outcome(dht.put('city', 'Paris'))"
@@ -40,6 +40,14 @@ def probe_status(connection: socket.socket) -> bytes | None:
         return connection.recv(4096)[9:12] or None
     except ConnectionError:
         return None
+
+
+def is_rate_limited(connection: socket.socket) -> bool:
+    """Whether a response with status 429 has arrived. Neither waits nor consumes it."""
+    try:
+        return connection.recv(12, socket.MSG_PEEK | socket.MSG_DONTWAIT) == b"HTTP/1.1 429"
+    except (BlockingIOError, ConnectionError):
+        return False
 
 
 def test_a_gateway_allows_only_what_its_operator_has_turned_on(network: GatewayNetwork, page: Page, site: str) -> None:
@@ -143,13 +151,15 @@ def test_unread_downloads_of_one_subnet_do_not_fill_the_port(
     key = gateway.command("file", "put", file)["key"]
     host, port = gateway.gateway.split(":")
 
-    with ExitStack() as connections:
+    with ExitStack() as stack:
         with machine_without_udp(network.lab, "downloader").entered():
-            for _ in range(200):
-                connection = connections.enter_context(socket.create_connection((host, int(port))))
-                connection.sendall(f"GET /files/{key} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
-        connection.settimeout(SECONDS)
-        assert connection.recv(12) == b"HTTP/1.1 429"
+            connections = [stack.enter_context(socket.create_connection((host, int(port)))) for _ in range(200)]
+        for connection in connections:
+            connection.sendall(f"GET /files/{key} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+
+        # 64 downloads run, and at most 64 wait. The gateway may take the requests in any order.
+        excess = len(connections) - 2 * 64
+        until("the excess is refused", lambda: sum(map(is_rate_limited, connections)) >= excess)
 
         connect(page, [gateway])
         assert page.evaluate(PUT) == "ok"
