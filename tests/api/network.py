@@ -32,9 +32,14 @@ def sizes(name: str, quick: object, full: object) -> pytest.MarkDecorator:
 def run(*command: object, status: int = 0, **options) -> subprocess.CompletedProcess:
     """Runs a program, which must exit with `status`."""
     done = subprocess.run(list(map(str, command)), capture_output=True, check=False, **options)
-    output = (done.stdout[-20_000:] + done.stderr[-5000:]).decode(errors="replace")
-    assert done.returncode == status, f"{command} exited with {done.returncode}: {output}"
+    assert done.returncode == status, f"{command} exited with {done.returncode}: {end_of_output(done)}"
     return done
+
+
+def end_of_output(done: subprocess.CompletedProcess) -> str:
+    """Long lines are cut first, so that a quoted request does not displace the message before it."""
+    stdout = b"\n".join(line[:1000] for line in done.stdout.splitlines())
+    return (stdout[-20_000:] + done.stderr[-5000:]).decode(errors="replace")
 
 
 def timed(action: Callable, *arguments: object) -> tuple:
