@@ -53,6 +53,19 @@ async def nautilus(first):
 
 
 @contextlib.asynccontextmanager
+async def pairs(first):
+    async def put(name, value):
+        await node.put(name, value, ttl="10m")
+        return name
+
+    async def get(name):
+        return (await node.get(name)).value
+
+    async with nautilus(first) as node:
+        yield node.addresses, put, get
+
+
+@contextlib.asynccontextmanager
 async def files(first):
     async def put(name, value):
         return (await node.files.put(value, ttl="10m")).key
@@ -185,8 +198,9 @@ def main():
     ours = subprocess.check_output([program(), "--version"], text=True).split()[1]
     lines = [
         header,
-        row(f"`nautilus-kad` {ours}, files", files),
+        row(f"`nautilus-kad` {ours}, pairs", pairs),
         row(f"`nautilus-kad` {ours}, signed records", records),
+        row(f"`nautilus-kad` {ours}, files", files),
         row(f"`kademlia` {version('kademlia')}", with_kademlia),
         row(f"`opendht` {version('opendht')}", with_opendht),
         f"\nMeasured at commit `{commit}`, on {os.cpu_count()} cores with Python {platform.python_version()}, "
