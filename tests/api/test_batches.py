@@ -69,6 +69,14 @@ def test_a_malformed_or_oversized_batch_is_refused_and_writes_nothing(network: N
     assert codes(batch(node, PUT, [valid] * 4096)) == [None] * 4096
 
 
+def test_the_body_of_a_batch_may_have_exactly_2_mib(network: Network) -> None:
+    node = network.start()
+    for path, items in [(PUT, [["city", "Paris"]]), (GET, ["city"])]:
+        largest = json.dumps(items).encode().ljust(2 * MIB)
+        assert codes(node.request("POST", path, largest).json()) == [None]
+        assert node.request("POST", path, largest + b" ").problem() == (413, "too_large")
+
+
 def test_the_read_only_token_reads_a_batch_and_writes_none(network: Network) -> None:
     node = network.start()
     reading = {"Authorization": f"Bearer {(node.data / 'token.read').read_text().strip()}"}
