@@ -14,7 +14,7 @@ use crate::quic::tasks::TaskToken;
 
 /// How long an unused path stays open beside a better one, as the peer's streams and last
 /// acknowledgements may still use it.
-const LINGER: Duration = Duration::from_secs(2);
+pub(super) const LINGER: Duration = Duration::from_secs(2);
 
 /// How long an unused path stays open if it is suspect, or at the end with the higher id, which
 /// leaves the closing to the other end.
@@ -112,6 +112,9 @@ impl PeerSession {
             LONG_LINGER
         };
         let best = self.best.borrow().clone();
+        // A handshake cannot move to another path (RFC 9000, section 9), and the accepting end does
+        // not know which path the peer uses for it. So all paths stay open during a handshake.
+        let is_handshaking = inner.is_handshaking();
         for path in &inner.paths {
             let is_best = best.as_ref().is_some_and(|best| best.number == path.number);
             // Keep a suspect path longer, so that it can either recover or time out.
@@ -120,7 +123,7 @@ impl PeerSession {
             } else {
                 linger
             };
-            match path.close_deadline(is_best, now, linger) {
+            match path.close_deadline(is_best || is_handshaking, now, linger) {
                 Some(when) if when <= now => path.connection.close(code::UNUSED, b""),
                 Some(when) => next = next.min(when),
                 None => {}
@@ -173,6 +176,14 @@ impl PeerSession {
 }
 
 impl Inner {
+    /// Whether a connection waits for its QUIC handshake. An inbound connection waits for at most
+    /// `QuicLimits::stream_deadline`.
+    fn is_handshaking(&self) -> bool {
+        self.connections
+            .values()
+            .any(|state| state.current_quic().is_none())
+    }
+
     /// Ends the session if it was unused for `linger`, or brings `next` forward to that time.
     /// Returns whether it has ended.
     fn expire(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {

@@ -30,6 +30,8 @@ fn node(n: u8, path_timeout: Duration) -> QuicTransport {
     let limits = QuicLimits {
         path_timeout,
         path_linger: Duration::from_millis(500),
+        // A test delays a handshake for seconds.
+        handshake_timeout: TIMEOUT,
         ..QuicLimits::default()
     };
     QuicTransport::bind(QuicConfig {
@@ -53,8 +55,17 @@ impl Pair {
     }
 
     fn with_path_timeout(path_timeout: Duration) -> Self {
-        let a = node(1, path_timeout);
-        let b = node(2, path_timeout);
+        Self::of(node(1, path_timeout), node(2, path_timeout))
+    }
+
+    fn with_lower_id_listening() -> Self {
+        let mut nodes = [node(1, TIMEOUT), node(2, TIMEOUT)];
+        nodes.sort_by_key(|node| node.local().id);
+        let [lower, higher] = nodes;
+        Self::of(higher, lower)
+    }
+
+    fn of(a: QuicTransport, b: QuicTransport) -> Self {
         let listener = b.listen(protocol()).unwrap();
         let guard = a.peers.sessions.get_or_open(b.local().id).unwrap();
         Self {

@@ -170,7 +170,7 @@ impl ConnectionState {
     }
 
     /// The QUIC connection; `None` before its handshake.
-    pub(super) fn current_quic(&self) -> Option<quinn::Connection> {
+    pub(crate) fn current_quic(&self) -> Option<quinn::Connection> {
         self.quic.borrow().clone()
     }
 

@@ -2,7 +2,11 @@
 
 use std::sync::atomic::AtomicBool;
 
+use quinn::Side;
+
 use super::*;
+use crate::peer::session::maintain::LINGER;
+use crate::peer::sideband::inboxes::LONG_HEADER;
 
 /// Forwards packets until it is switched off, like a NAT that loses a mapping or an unplugged
 /// cable.
@@ -13,11 +17,14 @@ struct Proxy {
 
 impl Proxy {
     async fn before(to: SocketAddr) -> Self {
-        Self::losing(to, |_| false).await
+        Self::losing(to, |_, _| false).await
     }
 
-    /// A proxy that drops every answer for which `is_lost` returns true.
-    async fn losing(to: SocketAddr, is_lost: fn(&[u8]) -> bool) -> Self {
+    /// A proxy that drops every packet for which `is_lost` returns true, given its sender.
+    async fn losing(
+        to: SocketAddr,
+        mut is_lost: impl FnMut(Side, &[u8]) -> bool + Send + 'static,
+    ) -> Self {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         let mute = Arc::new(AtomicBool::new(false));
@@ -27,10 +34,10 @@ impl Proxy {
             let mut client = None;
             while let Ok((size, from)) = socket.recv_from(&mut buffer).await {
                 let next = if from == to {
-                    client.filter(|_| !is_lost(&buffer[..size]))
+                    client.filter(|_| !is_lost(Side::Server, &buffer[..size]))
                 } else {
                     client = Some(from);
-                    Some(to)
+                    Some(to).filter(|_| !is_lost(Side::Client, &buffer[..size]))
                 };
                 if let (Some(next), false) = (next, muted.load(Ordering::Relaxed)) {
                     let _ = socket.send_to(&buffer[..size], next).await;
@@ -174,7 +181,9 @@ async fn a_connection_moves_if_its_first_path_dies_before_the_handshake_is_confi
     let pair = Pair::new();
     // A short header with the id of a connection that changes its path; the first such packet has
     // HANDSHAKE_DONE.
-    let is_after_handshake = |packet: &[u8]| packet[0] & 0x80 == 0 && packet[1] & 0x80 != 0;
+    let is_after_handshake = |sender: Side, packet: &[u8]| {
+        sender.is_server() && packet[0] & LONG_HEADER == 0 && packet[1] & 0x80 != 0
+    };
     let proxy = Proxy::losing(pair.b.local().address.sockets()[0], is_after_handshake).await;
     let first = pair.path_at(PathKind::Relayed, proxy.address).await;
     let (ours, theirs) = pair.connect().await;
@@ -185,4 +194,41 @@ async fn a_connection_moves_if_its_first_path_dies_before_the_handshake_is_confi
     let (mut asking, mut answering) = opened(&ours, &theirs).await;
     answering.write_u8(7).await.unwrap();
     assert_eq!(soon(asking.read_u8()).await.unwrap(), 7);
+}
+
+/// The dialling end has completed the handshake before the accepting end, and can no longer start
+/// again on another path.
+#[tokio::test]
+async fn a_replaced_path_stays_open_until_the_last_packet_of_a_handshake_has_arrived() {
+    // The end with the lower id closes unused paths, and it has to be the accepting end.
+    let pair = Pair::with_lower_id_listening();
+    let is_lossy = Arc::new(AtomicBool::new(false));
+    let mut has_server_answered = false;
+    let is_client_finished = {
+        let is_lossy = is_lossy.clone();
+        move |sender: Side, packet: &[u8]| {
+            if !is_lossy.load(Ordering::Relaxed) || packet[0] & LONG_HEADER == 0 {
+                return false;
+            }
+            has_server_answered |= sender.is_server();
+            has_server_answered && sender.is_client()
+        }
+    };
+    let proxy = Proxy::losing(pair.b.local().address.sockets()[0], is_client_finished).await;
+    let first = pair.path_at(PathKind::Relayed, proxy.address).await;
+    let is_confirmed = || first.connection.stats().frame_rx.handshake_done > 0;
+    wait_until("the handshake of the path is confirmed", is_confirmed).await;
+
+    is_lossy.store(true, Ordering::Relaxed);
+    let ours = soon(connect(pair.guard.session())).await.unwrap();
+    let _direct = pair.path(PathKind::Lan).await;
+    tokio::time::sleep(LINGER + Duration::from_millis(300)).await;
+    assert!(!first.is_closed(), "the handshake has lost its path");
+
+    is_lossy.store(false, Ordering::Relaxed);
+    let theirs = soon(pair.listener.accept()).await.unwrap();
+    let (mut asking, mut answering) = opened(&ours, &theirs).await;
+    answering.write_u8(7).await.unwrap();
+    assert_eq!(soon(asking.read_u8()).await.unwrap(), 7);
+    wait_until("the replaced path is closed", || first.is_closed()).await;
 }
