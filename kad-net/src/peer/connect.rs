@@ -210,9 +210,10 @@ pub(crate) async fn connect(
     }
 }
 
-/// Opens a connection, or a replacement if its path is lost during the handshake. That is usual
-/// with a peer that has a rule: it closes the first path of a node that has not introduced itself.
-async fn open(
+/// Opens a connection, or a replacement if its handshake loses its path, or stalls beside a better
+/// path. The loss is usual with a peer that has a rule: it closes the first path of a node that has
+/// not introduced itself.
+pub(super) async fn open(
     session: &Arc<PeerSession>,
     mut connection: Connection,
 ) -> Result<Connection, ConnectError> {

@@ -113,8 +113,8 @@ impl PeerSession {
         };
         let best = self.best.borrow().clone();
         // A handshake cannot move to another path (RFC 9000, section 9), and the accepting end does
-        // not know which path the peer uses for it. So all paths stay open during a handshake.
-        let is_handshaking = inner.is_handshaking();
+        // not know which path the peer uses for it. So overdue paths are closed at a later check.
+        let may_close = !inner.has_inbound_handshake();
         for path in &inner.paths {
             let is_best = best.as_ref().is_some_and(|best| best.number == path.number);
             // Keep a suspect path longer, so that it can either recover or time out.
@@ -123,10 +123,10 @@ impl PeerSession {
             } else {
                 linger
             };
-            match path.close_deadline(is_best || is_handshaking, now, linger) {
-                Some(when) if when <= now => path.connection.close(code::UNUSED, b""),
-                Some(when) => next = next.min(when),
-                None => {}
+            match path.close_deadline(is_best, now, linger) {
+                Some(when) if when > now => next = next.min(when),
+                Some(_) if may_close => path.connection.close(code::UNUSED, b""),
+                _ => {}
             }
         }
         inner.remove_closed_paths();
@@ -176,12 +176,12 @@ impl PeerSession {
 }
 
 impl Inner {
-    /// Whether a connection waits for its QUIC handshake. An inbound connection waits for at most
+    /// Whether an inbound connection waits for its QUIC handshake, which it does for at most
     /// `QuicLimits::stream_deadline`.
-    fn is_handshaking(&self) -> bool {
+    fn has_inbound_handshake(&self) -> bool {
         self.connections
             .values()
-            .any(|state| state.current_quic().is_none())
+            .any(|state| !state.dialled && state.current_quic().is_none())
     }
 
     /// Ends the session if it was unused for `linger`, or brings `next` forward to that time.

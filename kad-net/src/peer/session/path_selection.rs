@@ -262,15 +262,15 @@ impl Path {
         self.number > other.number
     }
 
-    /// When the path has to be closed; `None` while a connection uses it or the session needs it.
+    /// When it has to be closed, if it is unused.
     pub(crate) fn close_deadline(
         &self,
-        is_needed: bool,
+        is_best: bool,
         now: Instant,
         linger: Duration,
     ) -> Option<Instant> {
         let mut since = self.idle_since.lock();
-        if is_needed || self.is_in_use() {
+        if is_best || self.is_in_use() {
             *since = None;
             return None;
         }

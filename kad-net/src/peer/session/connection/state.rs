@@ -12,10 +12,12 @@ use parking_lot::Mutex;
 use quinn::{StoppedError, StreamId, VarInt};
 use tokio::sync::mpsc::Sender;
 use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::Instant;
 
 use super::{Connection, ConnectionError, Handle, Protocol};
 use crate::peer::session::accept;
 use crate::peer::session::header::{Answer, ConnectionId, Header, read_array};
+use crate::peer::session::maintain::LINGER;
 use crate::peer::session::{Path, PeerSession, Window, wait_for_path};
 use crate::peer::virtual_socket::MigratingEndpoint;
 
@@ -257,6 +259,7 @@ impl ConnectionState {
         // A branch that neither returns nor continues leads to the migration after the `select!`.
         let mut known_request = None;
         let mut is_unconfirmed = false;
+        let mut first_replaced_at = None;
         loop {
             tokio::select! {
                 result = &mut serving => return result,
@@ -284,6 +287,7 @@ impl ConnectionState {
                         continue;
                     }
                     current = Some(path.mark_in_use(&self.session));
+                    first_replaced_at.get_or_insert_with(Instant::now);
                     // The path may have changed because the peer restarted, so ask whether the peer
                     // still knows this connection.
                     known_request = self.is_accepted.load(Ordering::Relaxed).then(|| is_known(path, self.id).boxed());
@@ -297,14 +301,19 @@ impl ConnectionState {
                 () = tokio::time::sleep(CONFIRMATION_POLL_INTERVAL), if is_unconfirmed => {}
             }
 
+            // A handshake that stalls beside a better path is given up, but only while it is
+            // incomplete at this end. Afterwards the application may have written to the connection.
+            let has_stalled = self.current_quic().is_none()
+                && first_replaced_at.is_some_and(|at| at.elapsed() >= LINGER);
+
             // Migrate to the current path, unless the handshake still needs the first path.
-            first.take_if(|first| self.is_confirmed() || first.path.is_closed());
+            first.take_if(|first| self.is_confirmed() || first.path.is_closed() || has_stalled);
             is_unconfirmed = first.is_some();
             if let (Some(migrating), Some(current), false) =
                 (&mut *migrating, &current, is_unconfirmed)
             {
-                // The first path was lost during the handshake. The server may ignore the new path,
-                // so notify the task that is opening the connection.
+                // The connection leaves its first path during the handshake. The server may ignore
+                // the new path, so notify the task that is opening the connection.
                 if !self.is_confirmed() {
                     self.handshake_moved.notify_one();
                 }

@@ -232,3 +232,35 @@ async fn a_replaced_path_stays_open_until_the_last_packet_of_a_handshake_has_arr
     assert_eq!(soon(asking.read_u8()).await.unwrap(), 7);
     wait_until("the replaced path is closed", || first.is_closed()).await;
 }
+
+#[tokio::test]
+async fn a_handshake_that_stalls_starts_again_on_a_better_path() {
+    let pair = Pair::with_lower_id_listening();
+    let is_lossy = Arc::new(AtomicBool::new(false));
+    let is_server_handshake = {
+        let is_lossy = is_lossy.clone();
+        move |sender: Side, packet: &[u8]| {
+            is_lossy.load(Ordering::Relaxed) && sender.is_server() && packet[0] & LONG_HEADER != 0
+        }
+    };
+    let proxy = Proxy::losing(pair.b.local().address.sockets()[0], is_server_handshake).await;
+    let _first = pair.path_at(PathKind::Relayed, proxy.address).await;
+
+    is_lossy.store(true, Ordering::Relaxed);
+    let session = pair.guard.session();
+    let connection = session.new_connection(protocol()).unwrap();
+    let stalled = connection.state().clone();
+    let add_better_path = async {
+        let is_accepted = || stalled.is_accepted.load(Ordering::Relaxed);
+        wait_until("the peer has accepted the request", is_accepted).await;
+        pair.path(PathKind::Lan).await
+    };
+    let opening = crate::peer::connect::open(session, connection);
+    let (ours, _direct) = soon(async { tokio::join!(opening, add_better_path) }).await;
+
+    let ours = ours.unwrap();
+    let theirs = soon(pair.listener.accept()).await.unwrap();
+    let (mut asking, mut answering) = opened(&ours, &theirs).await;
+    answering.write_u8(7).await.unwrap();
+    assert_eq!(soon(asking.read_u8()).await.unwrap(), 7);
+}
