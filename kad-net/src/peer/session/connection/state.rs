@@ -17,7 +17,6 @@ use tokio::time::Instant;
 use super::{Connection, ConnectionError, Handle, Protocol};
 use crate::peer::session::accept;
 use crate::peer::session::header::{Answer, ConnectionId, Header, read_array};
-use crate::peer::session::maintain::LINGER;
 use crate::peer::session::{Path, PeerSession, Window, wait_for_path};
 use crate::peer::virtual_socket::MigratingEndpoint;
 
@@ -30,6 +29,10 @@ pub(crate) const MAX_STREAMS: usize = 64;
 
 /// Interval of checks whether a connection may change its path; below most round trips.
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long an incomplete handshake stays on its path after a better path has appeared. This leaves
+/// time for a retransmission, as a restart costs further round trips.
+const HANDSHAKE_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 /// A peer that does not know a connection may have closed it. Its CONNECTION_CLOSE may arrive this
 /// much later; without the wait, the peer would seem to have restarted.
@@ -304,7 +307,7 @@ impl ConnectionState {
             // A handshake that stalls beside a better path is given up, but only while it is
             // incomplete at this end. Afterwards the application may have written to the connection.
             let has_stalled = self.current_quic().is_none()
-                && first_replaced_at.is_some_and(|at| at.elapsed() >= LINGER);
+                && first_replaced_at.is_some_and(|at| at.elapsed() >= HANDSHAKE_RESTART_DELAY);
 
             // Migrate to the current path, unless the handshake still needs the first path.
             first.take_if(|first| self.is_confirmed() || first.path.is_closed() || has_stalled);
