@@ -137,7 +137,14 @@ impl PeerNetwork {
             factory.relayed(config.links_peers.then(|| transport.setup.server.clone()))?;
 
         if config.links_peers {
-            let listening = accept::listen(transport.clone(), relayed.clone(), None, alive.clone());
+            let timeout = transport.limits.handshake_timeout;
+            let listening = accept::listen(
+                transport.clone(),
+                relayed.clone(),
+                None,
+                timeout,
+                alive.clone(),
+            );
             transport.spawn_lasting("listener", listening);
             if let Some(limit) = &transport.setup.max_upload {
                 extension.sideband.relay_limit.get_or_init(|| limit.clone());
@@ -167,7 +174,11 @@ impl PeerNetwork {
 
         // `set` cannot fail, because each transport has its own extension and starts only once.
         let _ = extension.network.set(Arc::downgrade(&network));
-        let listening = accept::listen(transport.clone(), server, None, alive.clone());
+        // The dialling end uses a connection before its last handshake packet has arrived, and
+        // cannot start again. So that packet may take as long as the connection waits for it.
+        let limits = &transport.limits;
+        let timeout = limits.handshake_timeout.max(limits.stream_deadline);
+        let listening = accept::listen(transport.clone(), server, None, timeout, alive.clone());
         transport.spawn_lasting("listener", listening);
 
         let service = Service::new(

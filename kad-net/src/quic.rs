@@ -273,7 +273,9 @@ impl QuicTransport {
 
         for endpoint in endpoints {
             let probing = Some(state.setup.probing_server.clone());
-            let listening = accept::listen(state.clone(), endpoint, probing, token.clone());
+            let timeout = state.limits.handshake_timeout;
+            let listening =
+                accept::listen(state.clone(), endpoint, probing, timeout, token.clone());
             state.spawn_lasting("listener", listening);
         }
 

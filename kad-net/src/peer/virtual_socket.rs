@@ -19,6 +19,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, ClientConfig, Endpoint, ServerConfig, UdpPoller};
@@ -29,7 +30,7 @@ use super::sideband::inboxes::{Inbox, LONG_HEADER, RELAYED_ENDPOINT, SERVER_ENDP
 use super::sideband::routes::PEER_ADDRESS;
 
 use crate::quic::address::canonical;
-use crate::quic::endpoint::{ResetKey, Setup};
+use crate::quic::endpoint::{INITIAL_RTT, ResetKey, Setup};
 
 /// Batches passed to quinn at a time.
 const BATCHES: usize = 4;
@@ -196,7 +197,8 @@ impl EndpointFactory {
     }
 
     /// Creates the endpoint of one application connection, whose packets go to this address first.
-    pub(crate) fn migrating(&self, to: SocketAddr) -> io::Result<MigratingEndpoint> {
+    /// `rtt` is the round-trip time of that path.
+    pub(crate) fn migrating(&self, to: SocketAddr, rtt: Duration) -> io::Result<MigratingEndpoint> {
         let (number, inbox) = self.sideband.inboxes.open()?;
         let socket = VirtualSocket::new(inbox, self.sideband.clone(), Some(to));
         let endpoint = self.reset.endpoint_over(socket.clone(), None, Some(number));
@@ -204,8 +206,12 @@ impl EndpointFactory {
             self.sideband.inboxes.close(number);
         }
         let path_counter = Arc::new(AtomicU64::new(0));
+        let mut transport = application_transport(path_counter.clone());
+        // The first probe timeout is three times this estimate (RFC 9002, section 6.2.2). It must
+        // exceed the round trip, as each expiry doubles the timeout for the rest of the handshake.
+        transport.initial_rtt(INITIAL_RTT.max(rtt / 2));
         let mut client = self.client.clone();
-        client.transport_config(Arc::new(application_transport(path_counter.clone())));
+        client.transport_config(Arc::new(transport));
         Ok(MigratingEndpoint {
             endpoint: endpoint?,
             client,

@@ -27,11 +27,13 @@ const MAX_UNVALIDATED_PER_HOST: usize = 2;
 const DRAIN_LINGER: Duration = Duration::from_secs(1);
 
 /// Accepts connections of peers until the endpoint is closed. While few connections are open,
-/// `probing` replaces the endpoint's configuration.
+/// `probing` replaces the endpoint's configuration. A handshake and the admission of its peer may
+/// take `handshake_timeout` together.
 pub(crate) async fn listen(
     state: Arc<TransportState>,
     endpoint: Endpoint,
     probing: Option<Arc<ServerConfig>>,
+    handshake_timeout: Duration,
     token: TaskToken,
 ) {
     while let Some(incoming) = endpoint.accept().await {
@@ -46,7 +48,7 @@ pub(crate) async fn listen(
         let state = state.clone();
         let token = token.clone();
         tokio::spawn(async move {
-            let authenticated = handshake(&state, incoming, config).await;
+            let authenticated = handshake(&state, incoming, config, handshake_timeout).await;
             let authenticated = match authenticated {
                 Some((connection, peer)) if !state.admit_process(&connection, peer).await => None,
                 authenticated => authenticated,
@@ -105,6 +107,7 @@ async fn handshake(
     state: &TransportState,
     incoming: Incoming,
     config: Option<Arc<ServerConfig>>,
+    limit: Duration,
 ) -> Option<(Connection, NodeId)> {
     let from = incoming.remote_address();
     let connecting = match config {
@@ -112,13 +115,10 @@ async fn handshake(
         None => incoming.accept(),
     };
     let started = Instant::now();
-    let connection = timeout(state.limits.handshake_timeout, connecting.ok()?)
-        .await
-        .ok()?
-        .ok()?;
+    let connection = timeout(limit, connecting.ok()?).await.ok()?.ok()?;
     match tls::peer_id(&connection) {
         Some(peer) if peer != state.local => {
-            let left = (state.limits.handshake_timeout).saturating_sub(started.elapsed());
+            let left = limit.saturating_sub(started.elapsed());
             let admitting = admission::admit(state, &connection, state.peer_address(peer, from));
             timeout(left, admitting).await.ok()?.ok()?;
             return Some((connection, peer));

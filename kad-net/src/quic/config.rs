@@ -55,7 +55,8 @@ pub struct QuicLimits {
     /// Keep-alive interval of unused connections. Default never.
     pub keep_alive: Option<Duration>,
     /// Timeout of dials and inbound handshakes. Default 5 seconds: three lost packets on a path
-    /// with a round trip of 300 ms.
+    /// with a round trip of 300 ms. Inbound handshakes of paths and application connections get
+    /// `stream_deadline`, if that is longer.
     pub handshake_timeout: Duration,
     /// Time in which a peer must send each 64 KiB of a request, and read 64 KiB while an answer
     /// waits. Default 10 seconds.

@@ -25,8 +25,6 @@ fn protocol() -> Protocol {
 }
 
 fn node(n: u8, path_timeout: Duration) -> QuicTransport {
-    let network = NetworkId::new("test", &Parameters::default());
-    let listen = vec![SocketAddr::from(([127, 0, 0, 1], 0))];
     let limits = QuicLimits {
         path_timeout,
         path_linger: Duration::from_millis(500),
@@ -34,6 +32,12 @@ fn node(n: u8, path_timeout: Duration) -> QuicTransport {
         handshake_timeout: TIMEOUT,
         ..QuicLimits::default()
     };
+    node_with_limits(n, limits)
+}
+
+fn node_with_limits(n: u8, limits: QuicLimits) -> QuicTransport {
+    let network = NetworkId::new("test", &Parameters::default());
+    let listen = vec![SocketAddr::from(([127, 0, 0, 1], 0))];
     QuicTransport::bind(QuicConfig {
         limits,
         ..QuicConfig::new(Keypair::from_secret(&[n; 32]), network, listen)

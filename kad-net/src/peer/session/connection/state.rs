@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::OptionFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use quinn::{StoppedError, StreamId, VarInt};
 use tokio::sync::mpsc::Sender;
@@ -33,6 +33,10 @@ const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long an incomplete handshake stays on its path after a better path has appeared. This leaves
 /// time for a retransmission, as a restart costs further round trips.
 const HANDSHAKE_RESTART_DELAY: Duration = Duration::from_secs(2);
+
+/// How often the dialling end asks whether the peer still knows a connection, until the peer has
+/// confirmed the handshake.
+const KNOWN_REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A peer that does not know a connection may have closed it. Its CONNECTION_CLOSE may arrive this
 /// much later; without the wait, the peer would seem to have restarted.
@@ -244,7 +248,11 @@ impl ConnectionState {
         // Only a QUIC client can migrate, so only the dialling end needs a migrating endpoint.
         let mut connecting = None;
         if self.dialled {
-            let endpoint = self.session.all.endpoints.migrating(path.target());
+            let endpoint = self
+                .session
+                .all
+                .endpoints
+                .migrating(path.target(), path.connection.rtt());
             // This fails if there are too many connections or the transport is closed.
             let endpoint = migrating.insert(endpoint.map_err(|_| ConnectionError::LocallyClosed)?);
             let handshake = endpoint.connect(&self.id.name());
@@ -261,6 +269,7 @@ impl ConnectionState {
 
         // A branch that neither returns nor continues leads to the migration after the `select!`.
         let mut known_request = None;
+        let mut next_known_request = Instant::now() + KNOWN_REQUEST_INTERVAL;
         let mut is_unconfirmed = false;
         let mut first_replaced_at = None;
         loop {
@@ -293,7 +302,7 @@ impl ConnectionState {
                     first_replaced_at.get_or_insert_with(Instant::now);
                     // The path may have changed because the peer restarted, so ask whether the peer
                     // still knows this connection.
-                    known_request = self.is_accepted.load(Ordering::Relaxed).then(|| is_known(path, self.id).boxed());
+                    known_request = self.ask_if_known(path);
                 }
                 Ok(()) = healthy.changed() => {
                     // Migrate only when the path has recovered, not when it has gone silent.
@@ -302,6 +311,15 @@ impl ConnectionState {
                     }
                 }
                 () = tokio::time::sleep(CONFIRMATION_POLL_INTERVAL), if is_unconfirmed => {}
+                () = tokio::time::sleep_until(next_known_request), if self.dialled && !self.is_confirmed() => {
+                    // The peer gives up a handshake whose last packet does not arrive. If its
+                    // CONNECTION_CLOSE is lost too, QUIC would wait for its idle timeout.
+                    next_known_request = Instant::now() + KNOWN_REQUEST_INTERVAL;
+                    if known_request.is_none() && !self.is_confirmed() {
+                        known_request = current.as_ref().and_then(|current| self.ask_if_known(current.path.clone()));
+                    }
+                    continue;
+                }
             }
 
             // A handshake that stalls beside a better path is given up, but only while it is
@@ -323,6 +341,13 @@ impl ConnectionState {
                 migrating.migrate(current.path.target());
             }
         }
+    }
+
+    /// A request whether the peer still knows this connection; `None` until it has accepted it.
+    fn ask_if_known(&self, path: Arc<Path>) -> Option<BoxFuture<'static, bool>> {
+        self.is_accepted
+            .load(Ordering::Relaxed)
+            .then(|| is_known(path, self.id).boxed())
     }
 
     /// Completes the handshake, passes an inbound connection to its listener, and receives the

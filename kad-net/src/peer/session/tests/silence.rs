@@ -23,9 +23,18 @@ impl Proxy {
     /// A proxy that drops every packet for which `is_lost` returns true, given its sender.
     async fn losing(
         to: SocketAddr,
+        is_lost: impl FnMut(Side, &[u8]) -> bool + Send + 'static,
+    ) -> Self {
+        Self::delaying(to, Duration::ZERO, is_lost).await
+    }
+
+    /// Like [`losing`](Self::losing), and delays the other packets by `delay` in each direction.
+    async fn delaying(
+        to: SocketAddr,
+        delay: Duration,
         mut is_lost: impl FnMut(Side, &[u8]) -> bool + Send + 'static,
     ) -> Self {
-        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let socket = Arc::new(tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap());
         let address = socket.local_addr().unwrap();
         let mute = Arc::new(AtomicBool::new(false));
         let muted = mute.clone();
@@ -39,8 +48,17 @@ impl Proxy {
                     client = Some(from);
                     Some(to).filter(|_| !is_lost(Side::Client, &buffer[..size]))
                 };
-                if let (Some(next), false) = (next, muted.load(Ordering::Relaxed)) {
+                let Some(next) = next.filter(|_| !muted.load(Ordering::Relaxed)) else {
+                    continue;
+                };
+                if delay.is_zero() {
                     let _ = socket.send_to(&buffer[..size], next).await;
+                } else {
+                    let (socket, packet) = (socket.clone(), buffer[..size].to_vec());
+                    tokio::spawn(async move {
+                        tokio::time::sleep(delay).await;
+                        let _ = socket.send_to(&packet, next).await;
+                    });
                 }
             }
         });
@@ -196,41 +214,137 @@ async fn a_connection_moves_if_its_first_path_dies_before_the_handshake_is_confi
     assert_eq!(soon(asking.read_u8()).await.unwrap(), 7);
 }
 
+/// A connection that only the dialling end has completed, as its last handshake packet is lost.
+struct HalfOpen {
+    ours: Connection,
+    path: Arc<Path>,
+    /// The packet and its retransmissions are lost until this is cleared.
+    is_lossy: Arc<AtomicBool>,
+}
+
+impl HalfOpen {
+    async fn new(pair: &Pair) -> Self {
+        let is_lossy = Arc::new(AtomicBool::new(false));
+        let mut has_server_answered = false;
+        let is_client_finished = {
+            let is_lossy = is_lossy.clone();
+            move |sender: Side, packet: &[u8]| {
+                if !is_lossy.load(Ordering::Relaxed) || packet[0] & LONG_HEADER == 0 {
+                    return false;
+                }
+                has_server_answered |= sender.is_server();
+                has_server_answered && sender.is_client()
+            }
+        };
+        let proxy = Proxy::losing(pair.b.local().address.sockets()[0], is_client_finished).await;
+        let path = confirmed_path(pair, &proxy).await;
+
+        is_lossy.store(true, Ordering::Relaxed);
+        let ours = soon(connect(pair.guard.session())).await.unwrap();
+        Self {
+            ours,
+            path,
+            is_lossy,
+        }
+    }
+
+    /// Ends the loss, and checks that the connection is accepted and works.
+    async fn check_completion(&self, pair: &Pair) {
+        self.is_lossy.store(false, Ordering::Relaxed);
+        let theirs = tokio::select! {
+            theirs = soon(pair.listener.accept()) => theirs.unwrap(),
+            error = self.ours.closed() => panic!("the handshake has failed: {error}"),
+        };
+        let (mut asking, mut answering) = opened(&self.ours, &theirs).await;
+        answering.write_u8(7).await.unwrap();
+        assert_eq!(soon(asking.read_u8()).await.unwrap(), 7);
+    }
+}
+
+/// A relayed path through the proxy, which sends no more handshake packets.
+async fn confirmed_path(pair: &Pair, proxy: &Proxy) -> Arc<Path> {
+    let path = pair.path_at(PathKind::Relayed, proxy.address).await;
+    let is_confirmed = || path.connection.stats().frame_rx.handshake_done > 0;
+    wait_until("the handshake of the path is confirmed", is_confirmed).await;
+    path
+}
+
 /// The dialling end has completed the handshake before the accepting end, and can no longer start
 /// again on another path.
 #[tokio::test]
 async fn a_replaced_path_stays_open_until_the_last_packet_of_a_handshake_has_arrived() {
     // The end with the lower id closes unused paths, and it has to be the accepting end.
     let pair = Pair::with_lower_id_listening();
-    let is_lossy = Arc::new(AtomicBool::new(false));
-    let mut has_server_answered = false;
-    let is_client_finished = {
-        let is_lossy = is_lossy.clone();
-        move |sender: Side, packet: &[u8]| {
-            if !is_lossy.load(Ordering::Relaxed) || packet[0] & LONG_HEADER == 0 {
-                return false;
-            }
-            has_server_answered |= sender.is_server();
-            has_server_answered && sender.is_client()
-        }
-    };
-    let proxy = Proxy::losing(pair.b.local().address.sockets()[0], is_client_finished).await;
-    let first = pair.path_at(PathKind::Relayed, proxy.address).await;
-    let is_confirmed = || first.connection.stats().frame_rx.handshake_done > 0;
-    wait_until("the handshake of the path is confirmed", is_confirmed).await;
+    let half_open = HalfOpen::new(&pair).await;
+    let first = &half_open.path;
 
-    is_lossy.store(true, Ordering::Relaxed);
-    let ours = soon(connect(pair.guard.session())).await.unwrap();
     let _direct = pair.path(PathKind::Lan).await;
     tokio::time::sleep(LINGER + Duration::from_millis(300)).await;
     assert!(!first.is_closed(), "the handshake has lost its path");
 
-    is_lossy.store(false, Ordering::Relaxed);
-    let theirs = soon(pair.listener.accept()).await.unwrap();
-    let (mut asking, mut answering) = opened(&ours, &theirs).await;
-    answering.write_u8(7).await.unwrap();
-    assert_eq!(soon(asking.read_u8()).await.unwrap(), 7);
+    half_open.check_completion(&pair).await;
     wait_until("the replaced path is closed", || first.is_closed()).await;
+}
+
+#[tokio::test]
+async fn the_last_packet_of_a_handshake_may_arrive_after_the_timeout_of_a_dial() {
+    let limits = QuicLimits {
+        handshake_timeout: Duration::from_millis(500),
+        stream_deadline: TIMEOUT,
+        ..QuicLimits::default()
+    };
+    let outage = 2 * limits.handshake_timeout;
+    let pair = Pair::of(node(1, TIMEOUT), node_with_limits(2, limits));
+    let half_open = HalfOpen::new(&pair).await;
+
+    tokio::time::sleep(outage).await;
+
+    half_open.check_completion(&pair).await;
+}
+
+/// The path works and stays the best one, and the peer's QUIC connection sends no CONNECTION_CLOSE.
+#[tokio::test]
+async fn the_dialling_end_learns_that_the_peer_has_given_up_a_handshake() {
+    let limits = QuicLimits {
+        handshake_timeout: 2 * TIMEOUT,
+        stream_deadline: Duration::from_secs(1),
+        path_linger: 2 * TIMEOUT,
+        ..QuicLimits::default()
+    };
+    let pair = Pair::of(node(1, TIMEOUT), node_with_limits(2, limits));
+    let half_open = HalfOpen::new(&pair).await;
+
+    assert_eq!(soon(half_open.ours.closed()).await, ConnectionError::Reset);
+    assert!(!half_open.path.is_closed());
+}
+
+/// Each needless retransmission doubles the probe timeout of the last handshake packet.
+#[tokio::test]
+#[ignore = "timing: .ci/long slow"]
+async fn a_handshake_on_a_slow_path_sends_its_first_packet_once() {
+    // By default, the path stays open until the connection begins.
+    let [a, b] = [1, 2].map(|n| node_with_limits(n, QuicLimits::default()));
+    let pair = Pair::of(a, b);
+    let senders = Arc::new(Mutex::new(Vec::new()));
+    let record_handshakes = {
+        let senders = senders.clone();
+        move |sender: Side, packet: &[u8]| {
+            if packet[0] & LONG_HEADER != 0 {
+                senders.lock().push(sender);
+            }
+            false
+        }
+    };
+    let to = pair.b.local().address.sockets()[0];
+    let proxy = Proxy::delaying(to, Duration::from_millis(500), record_handshakes).await;
+    let _path = confirmed_path(&pair, &proxy).await;
+    // Retransmissions of the path's own handshake may still be in flight.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    senders.lock().clear();
+
+    let _connection = pair.connect().await;
+
+    assert_eq!(senders.lock()[..2], [Side::Client, Side::Server]);
 }
 
 #[tokio::test]
