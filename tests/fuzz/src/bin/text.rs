@@ -22,6 +22,7 @@ fn seeds() -> Vec<Vec<u8>> {
         "1.2.3.4:4000,[2a00::1]:4000".to_owned(),
         "20+5".to_owned(),
         format!("# comment\n{id}\nkey {id} # reason\nnode {id}\npublisher {id}\n"),
+        format!("ban 192.0.2.0/24\nban ::5\nnode {id}\n"),
         format!("\x43id={id}\x08net=fuzz\x08serves=1\x0aport6=4001"),
         id,
     ];
@@ -69,10 +70,21 @@ fn check_deny_list(text: &str) -> bool {
     let Ok(list) = text.parse::<DenyList>() else {
         return false;
     };
-    assert!(list.len() <= text.lines().count());
     let lines = text.trim_start_matches('\u{feff}').lines();
+    // Entries that are listed more than once count once.
+    assert!(list.len() <= lines.clone().map(entries_in_line).sum());
     for key in lines.filter_map(|line| line.parse().ok()) {
         assert!(list.contains_key(key));
     }
     !list.is_empty()
+}
+
+/// How many entries a valid line of a deny list has. A `node` line denies a publisher and bans it.
+fn entries_in_line(line: &str) -> usize {
+    match line.split_whitespace().next() {
+        None => 0,
+        Some(word) if word.starts_with('#') => 0,
+        Some("node") => 2,
+        Some(_) => 1,
+    }
 }
