@@ -36,6 +36,51 @@ impl Rng {
     }
 }
 
+/// A model of the rule by which a crawl considers a node malicious. An honest node can meet it
+/// too, if most of its contacts are dead.
+#[derive(Default)]
+struct Referrals {
+    /// For each node, the nodes that have named it so far.
+    referrers: BTreeMap<u32, BTreeSet<u32>>,
+    asked: BTreeSet<u32>,
+    /// For each node, the outcomes of the contacts that only it had named.
+    outcomes: BTreeMap<u32, Outcomes>,
+    /// The nodes that were considered malicious at any time.
+    suspects: BTreeSet<u32>,
+}
+
+#[derive(Default)]
+struct Outcomes {
+    alive: u32,
+    dead: u32,
+}
+
+impl Referrals {
+    fn on_named(&mut self, node: u32, referrer: u32) {
+        self.referrers.entry(node).or_default().insert(referrer);
+    }
+
+    fn on_asked(&mut self, node: u32, is_dead: bool) {
+        let is_first_request = self.asked.insert(node);
+        let referrers = Vec::from_iter(self.referrers[&node].iter().copied());
+        // The crawling node trusts its own contacts.
+        if is_first_request
+            && let [referrer] = referrers[..]
+            && referrer != 0
+        {
+            let outcomes = self.outcomes.entry(referrer).or_default();
+            if is_dead {
+                outcomes.dead += 1;
+            } else {
+                outcomes.alive += 1;
+            }
+            if outcomes.dead >= 8 && outcomes.dead > 4 * outcomes.alive {
+                self.suspects.insert(referrer);
+            }
+        }
+    }
+}
+
 /// A network in which the address of a node is its index. The first node crawls.
 struct World {
     k: usize,
@@ -86,7 +131,11 @@ impl World {
     }
 
     /// Completes a crawl. Requests are answered in a random order.
-    fn run(&mut self, crawler: &mut Crawler<u32>, parallel: usize) {
+    fn run(&mut self, crawler: &mut Crawler<u32>, parallel: usize) -> Referrals {
+        let mut referrals = Referrals::default();
+        for entry in self.tables[0].contacts() {
+            referrals.on_named(entry.contact.address, 0);
+        }
         let mut in_flight = Vec::new();
         loop {
             while in_flight.len() < parallel
@@ -95,13 +144,19 @@ impl World {
                 in_flight.push(dump);
             }
             if in_flight.is_empty() {
-                return;
+                return referrals;
             }
             let dump: TableDump<u32> = in_flight.swap_remove(self.rng.below(in_flight.len()));
-            if self.dead.contains(&dump.contact.address) {
+            let node = dump.contact.address;
+            let is_dead = self.dead.contains(&node);
+            referrals.on_asked(node, is_dead);
+            if is_dead {
                 crawler.on_failed(dump, QueryError::Unanswered);
             } else {
                 let closer = self.closer(&dump);
+                for contact in &closer {
+                    referrals.on_named(contact.address, node);
+                }
                 crawler.on_contacts(dump, closer, Duration::from_millis(3));
             }
         }
@@ -140,7 +195,9 @@ proptest! {
     ) {
         let mut world = World::new(seed, node_count, k, dead);
         let mut crawler = world.crawler(usize::MAX);
-        world.run(&mut crawler, parallel);
+        let referrals = world.run(&mut crawler, parallel);
+        // The contacts of a suspect get fewer requests, as the next test shows.
+        prop_assume!(referrals.suspects.is_empty());
         let discoverable = world.discoverable();
         let state = |state| -> BTreeSet<u32> {
             crawler.nodes.values().filter(|node| node.state == state).map(|node| node.address).collect()
@@ -156,10 +213,10 @@ proptest! {
                 let bucket = entry.contact.id.distance(table.local().to_key()).leading_zeros();
                 let counts = tables.entry(bucket).or_default();
                 if world.dead.contains(&entry.contact.address) {
-counts.1 += 1;
-} else {
-counts.0 += 1;
-}
+                    counts.1 += 1;
+                } else {
+                    counts.0 += 1;
+                }
             }
         }
         let counts: BTreeMap<u32, (u64, u64)> =
@@ -168,6 +225,19 @@ counts.0 += 1;
         prop_assert_eq!(counts, tables);
         prop_assert_eq!(crawler.unanswered, 2 * discoverable.intersection(&world.dead).count() as u64);
     }
+}
+
+#[test]
+fn the_eighth_dead_contact_that_only_one_node_has_named_is_not_asked_again() {
+    let mut world = World::new(4_124_210_038_883_439_847, 37, 3, 38);
+    let mut crawler = world.crawler(usize::MAX);
+    let referrals = world.run(&mut crawler, 2);
+    assert_eq!(referrals.suspects.len(), 1);
+
+    let discoverable = world.discoverable();
+    assert_eq!(referrals.asked, discoverable);
+    let dead = discoverable.intersection(&world.dead).count() as u64;
+    assert_eq!(crawler.unanswered, 2 * dead - 1);
 }
 
 #[test]
