@@ -240,7 +240,10 @@ impl<A: Address> Kademlia<A> {
             Input::Failure { id, failure } => self.on_failure(Handle::from_u64(id.0), failure),
             Input::Store { id, reply } => self.on_store_reply(Handle::from_u64(id.0), reply),
             Input::SetMode { client_mode } => self.set_mode(client_mode),
-            Input::Repair => self.repair_urgently(),
+            Input::Repair => {
+                self.scan_for_short_leases();
+                self.repair_urgently();
+            }
             Input::SetLeaving { is_leaving } => self.set_leaving(is_leaving),
             Input::Forget { id } => self.on_departed(id),
             Input::Exclude { id } => self.exclude(id),

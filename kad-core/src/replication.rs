@@ -199,6 +199,19 @@ impl Replication {
         is_due
     }
 
+    /// Adds scans for leases that fall due before the regular scans would find them, and whose own
+    /// early scans are unknown or have passed in vain.
+    ///
+    /// A lease that is due in t seconds has at least t seconds left by then. So the gaps between the
+    /// scans can grow, to half of the time since `now`.
+    pub(crate) fn scan_for_short_leases(&mut self, config: &Config, now: Instant) {
+        let start = now.as_micros().div_ceil(1_000_000);
+        let delays = core::iter::successors(Some(0), |delay| Some(delay + 1.max(delay / 2)));
+        let delays = delays.take_while(|delay| *delay <= 2 * scan_interval(config).as_secs());
+        self.early_scans
+            .extend(delays.map(|delay| Instant::ZERO + Duration::from_secs(start + delay)));
+    }
+
     /// Delays the next regular scan, because it would send the same records in vain.
     pub(crate) fn postpone_scan(&mut self, now: Instant) {
         self.next_scan = now + RETRY_DELAY;

@@ -276,6 +276,10 @@ impl<A: Address> Kademlia<A> {
             self.membership.on_present(contact.id);
         }
         self.stats.contacts_added += 1;
+        if self.table.len() == 1 {
+            // The node has started, or has been without peers to republish to.
+            self.scan_for_short_leases();
+        }
         self.emit(Event::ContactAdded(contact.clone()));
         self.ask_new_contact_for_count(contact);
         self.repair_after_arrival();

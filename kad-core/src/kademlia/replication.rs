@@ -78,6 +78,12 @@ impl<A: Address> Kademlia<A> {
         self.ask_store(Purpose::Scan, StoreOp::Due(due));
     }
 
+    pub(super) fn scan_for_short_leases(&mut self) {
+        self.replication
+            .scan_for_short_leases(&self.config, self.now.monotonic);
+        self.set_maintenance_timer();
+    }
+
     pub(super) fn on_scanned(&mut self, due: Vec<DueRecord>) {
         self.replication.is_scanning = false;
         self.replication.more_due = due.len() >= MAX_REPUBLISHED_REGIONS;
@@ -194,11 +200,12 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Starts a quorum read for a local record that another node has superseded, so that read
-    /// repair stores the newer version here. Otherwise the old version would reappear once the
-    /// newer version has expired.
+    /// Reads a local record that another node has superseded, so that read repair stores the newer
+    /// version here. Otherwise the old version would reappear once the newer version has expired.
     fn refetch(&mut self, Slot { key, kind, .. }: Slot) {
-        let task = self.read_task(record_query(key, kind), Read::Quorum, None, None);
+        // A single holder may have the newer version, so ask each holder that is not late.
+        let read = Read::AtLeast(u64::MAX);
+        let task = self.read_task(record_query(key, kind), read, None, None);
         let lookup = self.maintenance_lookup(key, self.config.k);
         self.start(None, task, Some(lookup));
     }

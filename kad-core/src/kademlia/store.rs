@@ -195,7 +195,13 @@ impl<A: Address> Kademlia<A> {
             }
             Purpose::Operation(id) => self.operations.replies.push_back((id, Reply::Store(reply))),
             Purpose::Scan => self.on_scanned(reply.into_due()),
-            Purpose::Refetched => self.continue_scan(reply.has_stored()),
+            Purpose::Refetched => {
+                // The store brings a lease forward if its new version expires sooner.
+                if reply.has_stored() {
+                    self.scan_for_short_leases();
+                }
+                self.continue_scan(reply.has_stored());
+            }
             Purpose::Redate => self.store_redated(reply),
             Purpose::Redated if reply.has_stored() => self.repair_dates(),
             Purpose::Expire if matches!(reply, StoreReply::Expired { more: true }) => self.expire(),

@@ -167,11 +167,9 @@ impl<A: Address> StoreTask<A> {
         self.takes_lease() && self.expected.is_none() && needs_lease_first(&self.record)
     }
 
-    /// The slot of a lease whose holders have a newer version.
+    /// The slot of a lease of which a holder reports a newer version.
     pub(crate) fn outdated_slot(&self) -> Option<Slot> {
-        self.replicas
-            .is_outdated(&self.policy)
-            .then(|| self.record.slot())
+        self.replicas.is_contested().then(|| self.record.slot())
     }
 
     /// Whether the local store has acknowledged the record and its next due time.

@@ -46,6 +46,10 @@ use crate::{
 /// rest are reported the next time.
 const MAX_EXPIRING: usize = 64;
 
+/// A report of a newer version costs a read. One lying holder can report each record of a region, so
+/// the reports of a minority count only while fewer records than this wait for their reads.
+const MAX_CONTESTED: usize = 64;
+
 /// Limit on the size of a page, which stays in memory until its holders have answered. Sending one
 /// copy takes about a second at 10 Mbit/s.
 const MAX_PAGE_BYTES: usize = 1 << 20;
@@ -134,7 +138,7 @@ pub(crate) struct Republish {
     /// Signed records that expire before they are due again and that only their owner can sign
     /// again, at most [`MAX_EXPIRING`].
     pub(crate) expiring: Vec<Record>,
-    /// Records of which most holders have a newer version, from at most [`MAX_PAGES`] pages.
+    /// Records of which holders report a newer version, from at most [`MAX_PAGES`] pages.
     pub(crate) outdated: Vec<Slot>,
     /// Whether records are still due after they were sent: the local store has failed to write
     /// their due times, or their holders have refused their dates.
@@ -456,11 +460,16 @@ impl<A: Address> Publish<A> {
                 next.map(|placed| QueryAction::FindRegion(placed.payload.key()))
             }
             Origin::Due(due) => {
-                let outdated = records
+                for placed in records
                     .iter()
-                    .filter(|placed| placed.replicas.is_outdated(&self.placement.policy));
-                due.outdated
-                    .extend(outdated.map(|placed| placed.payload.slot()));
+                    .filter(|placed| placed.replicas.is_contested())
+                {
+                    if due.outdated.len() < MAX_CONTESTED
+                        || placed.replicas.is_outdated(&self.placement.policy)
+                    {
+                        due.outdated.push(placed.payload.slot());
+                    }
+                }
                 due.has_leftovers |= records
                     .iter()
                     .any(|placed| placed.replicas.is_refused_for_date());

@@ -381,16 +381,19 @@ impl<A: Address> Replicas<A> {
         }
     }
 
+    /// Whether any node reports a newer version.
+    pub(crate) fn is_contested(&self) -> bool {
+        self.verdicts()
+            .any(|(_, verdict)| Vote::from(verdict) == Vote::No(Reason::NewerVersion))
+    }
+
     /// Whether more voters report a newer version than have acknowledged this version.
     pub(crate) fn is_outdated(&self, policy: &PlacementPolicy) -> bool {
-        let newer = Vote::No(Reason::NewerVersion);
-        if self
-            .verdicts()
-            .all(|(_, verdict)| Vote::from(verdict) != newer)
-        {
+        if !self.is_contested() {
             return false;
         }
 
+        let newer = Vote::No(Reason::NewerVersion);
         let tally = self.tally(&Voters::new(policy.kind, policy.k), None, true, |_| true);
         tally.votes(newer) > tally.votes(Vote::Yes) - usize::from(self.has_local_replica())
     }
