@@ -98,4 +98,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} republishes its leased records {{ $value | humanizeDuration }} late"
-          description: "The node has more leased records than its connection can republish in time. Move some of them to another node."
+          description: "The node has no peers, or more leased records than its connection can republish in time. Check 'kad-node status', or move some records to another node."

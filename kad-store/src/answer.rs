@@ -2,14 +2,16 @@
 //! every operation.
 //!
 //! Records are verified again when they are read, because disks fail. Replies leave out expired and
-//! damaged records, and damaged records are reported to the `damaged` callback.
-//! [Remove](crate::Store::remove_damaged) the [unreadable](Damage::Unreadable) records, so that the
-//! node fetches them again from its peers.
+//! damaged records, and damaged records are reported to the `damaged` callback. After an
+//! [unreadable](Damage::Unreadable) record, call [`Store::check_damage`], so that the node fetches
+//! it again from its peers.
 
 use std::collections::BTreeSet;
 
 use kad_core::driver::{Approval, Check, Due, DueRecord, Leased, UnreadValue};
-use kad_core::protocol::{FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want};
+use kad_core::protocol::{
+    Coverage, FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want,
+};
 use kad_core::record::{MAX_RECORD, RawRecord, Slot, redate, reissue};
 use kad_core::replication::summary::{
     Difference, Fingerprint, LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS,
@@ -22,6 +24,7 @@ use kad_core::{
 
 use crate::{
     Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord,
+    reader,
 };
 
 /// Limit on the pages read for one reply with due records. It bounds the work if most of the store
@@ -29,7 +32,7 @@ use crate::{
 const MAX_DUE_PAGES: usize = 1024;
 
 /// Executes any store operation on the calling thread. When it returns, writes are durable and any
-/// unreadable records that it found are removed. Leased signed records are not reissued, because
+/// unreadable records that it found are flagged. Leased signed records are not reissued, because
 /// that requires their signing key: see [`read`].
 ///
 /// # Errors
@@ -74,6 +77,7 @@ fn execute_as(
 ) -> Result<StoreReply, StoreError> {
     store.set_time(now);
     store.set_rules(rules.clone());
+    store.set_authors(signers.iter().map(Keypair::node_id));
 
     match &op {
         StoreOp::Put {
@@ -134,25 +138,16 @@ fn execute_as(
             StoreReply::LeaseEnded
         }
         StoreOp::Space { source } => return Ok(StoreReply::Space(store.space(source))),
-        StoreOp::Expire { now, limit } => StoreReply::Expired {
-            more: store.expire(now, limit)? == limit,
-        },
-        // All other operations are reads. They need a flush only if they find unreadable records,
-        // which are removed so that a repair can restore them.
+        StoreOp::Expire { now, limit } => {
+            store.check_damage()?;
+            let more = store.expire(now, limit)? == limit;
+            StoreReply::Expired { more }
+        }
+        // All other operations are reads.
         op => {
-            let mut unreadable = Vec::new();
-            let damaged = |slot: &Slot, damage| {
-                unreadable.extend((damage == Damage::Unreadable).then_some(*slot));
-            };
-            let reply = read(&store.reader(), &op, signers, rules, now, damaged)?;
-            if unreadable.is_empty() {
-                return Ok(reply);
-            }
-
-            for slot in &unreadable {
-                store.remove_damaged(slot)?;
-            }
-            reply
+            let reply = read(&store.reader(), &op, signers, rules, now, |_, _| {});
+            store.check_damage()?;
+            return reply;
         }
     };
 
@@ -167,8 +162,12 @@ fn execute_as(
 /// Leased records that one of the `signers` has signed are [signed again](reissue) if they are due
 /// or have expired. Leased records of the application's types are reissued if they are due.
 ///
+/// A damaged record is not absent: a peer gets [`Coverage::Partial`] for its key, so that it asks
+/// other holders.
+///
 /// # Errors
-/// Errors of the reader.
+/// Errors of the reader. [`StoreError::Corrupt`] if the application of this node has asked for a
+/// damaged record.
 pub fn read(
     reader: &Reader,
     op: &StoreOp,
@@ -184,10 +183,19 @@ pub fn read(
         rules,
         now,
         damaged: &mut damaged,
+        unreadable: None,
     };
 
     match op {
-        StoreOp::Get { query, .. } => verifier.get(query),
+        StoreOp::Get { query, operation } => {
+            let reply = verifier.get(query)?;
+            match verifier.unreadable {
+                Some(slot) if operation.is_some() && !slot.kind.has_subkeys() => {
+                    Err(reader::damaged(&slot))
+                }
+                _ => Ok(reply),
+            }
+        }
         StoreOp::Due(due) => verifier.due(due),
         StoreOp::Redate { slots } => verifier.redate(slots),
         StoreOp::Fetch { segment, marks } => verifier.fetch(*segment, marks),
@@ -225,6 +233,8 @@ struct Verifier<'a> {
     rules: &'a Rules,
     now: UnixTime,
     damaged: &'a mut dyn FnMut(&Slot, Damage),
+    /// The last record that could not be read.
+    unreadable: Option<Slot>,
 }
 
 impl Verifier<'_> {
@@ -238,7 +248,10 @@ impl Verifier<'_> {
         } else {
             (Vec::from_iter(self.single(query)?), None)
         };
-        let coverage = self.reader.coverage(query.key, query.kind, self.now);
+        let coverage = match self.unreadable {
+            Some(_) => Coverage::Partial,
+            None => self.reader.coverage(query.key, query.kind, self.now),
+        };
         Ok(StoreReply::Found {
             found,
             next,
@@ -249,7 +262,8 @@ impl Verifier<'_> {
     /// The only record under a key.
     fn single(&mut self, query: &FindValue) -> Result<Option<Found>, StoreError> {
         let slot = Slot::new(query.key, query.kind);
-        let Some(entry) = self.reader.entry(&slot)? else {
+        let entry = self.reader.entry(&slot)?;
+        let Some(entry) = entry.filter(|entry| !entry.has_expired(self.now)) else {
             return Ok(None);
         };
 
@@ -532,6 +546,7 @@ impl Verifier<'_> {
     fn report(&mut self, unreadable: &[Slot]) {
         for slot in unreadable {
             (self.damaged)(slot, Damage::Unreadable);
+            self.unreadable = Some(*slot);
         }
     }
 }

@@ -98,9 +98,9 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
-    /// Returns the keys of [`Table::Bodies`] whose values the backend found missing when it was
-    /// opened, and forgets them. The [scrub](crate::Store::scrub) checks those records first. The
-    /// default is none.
+    /// Returns the keys of [`Table::Bodies`] whose values the backend has found missing, and forgets
+    /// them. The store calls it whenever it has read all entries, and [checks](crate::Store::check_damage)
+    /// those records. Must not block. The default is none.
     fn take_lost_bodies(&self) -> Vec<Bytes> {
         Vec::new()
     }
@@ -132,7 +132,7 @@ pub struct Commit<'a> {
 /// A table of a [`Backend`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Table {
-    /// The metadata of each record, 50 bytes. [`Store::open`](crate::Store::open) reads the whole
+    /// The metadata of each record, 58 bytes. [`Store::open`](crate::Store::open) reads the whole
     /// table.
     Entries,
     /// The records, up to [`MAX_RECORD`](kad_core::record::MAX_RECORD) bytes or a megabyte each,
@@ -173,7 +173,7 @@ impl Table {
 }
 
 /// The row of [`Table::Meta`] that marks a database whose large bodies are in a bucket.
-/// `ObjectBackend` hides the row. Without the bucket, a store would discard all records as damaged.
+/// `ObjectBackend` hides the row. Without the bucket, a store would take all large records for damaged.
 pub(crate) const OBJECT_STORE_KEY: &str = "objects/store";
 
 /// A key and its value.

@@ -89,10 +89,10 @@ pub enum StoreError {
     #[error("the store must be flushed before further writes")]
     BatchFull,
     /// The database has another [version](crate::Backend::version) than the commit expects; nothing
-    /// has changed. From a [`Store`](crate::Store), it means that commits were lost or applied
-    /// late: the first operation after the failed flush [rebuilds](crate::Store::rebuilds) the
+    /// has changed. From a [`Store`](crate::Store), it means that commits or damaged rows were
+    /// lost, or that a commit was applied late: the first operation after the failed flush [rebuilds](crate::Store::rebuilds) the
     /// index.
-    #[error("the database has lost commits, or has applied an unexpected commit")]
+    #[error("the database has lost commits or rows, or has applied an unexpected commit")]
     Conflict,
     /// Another writer has committed, or the database was reset to a time before the first commit of
     /// this store. The store never writes again.

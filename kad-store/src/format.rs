@@ -5,16 +5,19 @@
 //! release refuses the store from the first commit on, and a start after a crash converts no row
 //! twice.
 
+mod to_15;
+
 use bytes::Bytes;
 
 use crate::ownership::Ownership;
+use crate::tables::all_keys;
 use crate::{Backend, Change, StoreError, Table};
 
 /// The oldest format that can be migrated, and the format of a store that has recorded no format.
 const OLDEST_FORMAT: u64 = 14;
 
 /// The migration at index `i` converts format `OLDEST_FORMAT + i` to the next format.
-pub(crate) const MIGRATIONS: &[Migration] = &[];
+pub(crate) const MIGRATIONS: &[Migration] = &[to_15::convert_page];
 
 /// The format that this release writes.
 pub(crate) const FORMAT: u64 = OLDEST_FORMAT + MIGRATIONS.len() as u64;
@@ -51,6 +54,16 @@ pub(crate) fn parse(row: Option<&[u8]>, newest: u64) -> Result<u64, StoreError> 
             what: "its format is not a number".to_owned(),
         }),
     }
+}
+
+/// Whether a database has neither a format nor a record, so that there is nothing to migrate.
+pub(crate) fn is_new(backend: &dyn Backend) -> Result<bool, StoreError> {
+    let rows = backend.get(Table::Meta, &[FORMAT_KEY.as_bytes()])?;
+    let all = all_keys();
+    Ok(rows.iter().all(Option::is_none)
+        && backend
+            .range(Table::Entries, &all.start..&all.end, 1)?
+            .is_empty())
 }
 
 /// Runs the migrations that a database lacks. Writes nothing if it has the newest format.

@@ -23,6 +23,8 @@ pub(crate) struct Index {
     clock: Clock,
     by_expiry: BTreeSet<Indexed>,
     trees: Trees,
+    /// The slots of the damaged records.
+    pub(crate) damaged: BTreeSet<Slot>,
 }
 
 #[derive(Debug, Default)]
@@ -97,9 +99,10 @@ impl Clock {
 
 impl Indexed {
     fn new(slot: &Slot, entry: &Entry) -> Self {
+        // An unlisted record is indexed as if it had expired. So is a damaged record, which peers
+        // must not count as a replica, whatever keeps it here.
         Self {
-            // An unlisted record is indexed as if it had expired.
-            expiry: if entry.is_unlisted {
+            expiry: if entry.is_unlisted || entry.is_damaged {
                 UnixTime::default()
             } else {
                 entry.expiry
@@ -108,8 +111,8 @@ impl Indexed {
             mark: [96, 64, 32].map(|shift| (entry.mark >> shift) as u32),
             class: entry.replicas.to_u8(),
             is_immutable: slot.kind == Kind::Immutable,
-            is_leased: entry.lease_ttl.is_some(),
-            is_retained: entry.is_retained,
+            is_leased: entry.lease_ttl.is_some() && !entry.is_damaged,
+            is_retained: entry.is_retained && !entry.is_damaged,
         }
     }
 
@@ -144,6 +147,12 @@ impl Trees {
 impl Index {
     /// Replaces the record of a slot.
     pub(crate) fn replace(&mut self, slot: &Slot, before: Option<Entry>, after: Option<Entry>) {
+        if after.is_some_and(|entry| entry.is_damaged) {
+            self.damaged.insert(*slot);
+        } else {
+            self.damaged.remove(slot);
+        }
+
         let before = before.map(|entry| Indexed::new(slot, &entry));
         let after = after.map(|entry| Indexed::new(slot, &entry));
         if before == after {

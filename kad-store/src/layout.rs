@@ -7,13 +7,16 @@ use kad_core::record::{ReplicaClass, Slot};
 use kad_core::{Duration, Key, Kind, Subkey, UnixTime};
 
 use crate::backend::SLOT_BYTES;
-use crate::{Entry, StoreError};
+use crate::{Entry, StoreError, Table};
 
 /// time:8 slot:65
 pub(crate) const TIMED_KEY_BYTES: usize = 8 + SLOT_BYTES;
 
-/// expiry:8 due:8 flags:1 class:1 ttl:4 length:4 mark:16 source:8
-const ENTRY_BYTES: usize = 50;
+/// expiry:8 due:8 flags:1 class:1 ttl:4 length:4 mark:12 version:8 source:8 checksum:4
+const ENTRY_BYTES: usize = 58;
+
+/// A mark is the upper 96 bits of its `u128`.
+const MARK_BYTES: usize = 12;
 
 /// The bytes that a record without an expiry takes beside its body: its entry, and two keys.
 pub(crate) const ROW_BYTES: u64 = (ENTRY_BYTES + 2 * SLOT_BYTES) as u64;
@@ -26,6 +29,9 @@ const IS_TOMBSTONE: u8 = 2;
 
 /// The flag of an index.
 const IS_INDEX: u8 = 4;
+
+/// The flag of a record whose body cannot be read.
+const IS_DAMAGED: u8 = 8;
 
 /// The flag of an unlisted value.
 const IS_UNLISTED: u8 = 16;
@@ -71,12 +77,14 @@ pub(crate) fn timed_from_bytes(mut bytes: &[u8]) -> Result<(UnixTime, Slot), Sto
 }
 
 impl Entry {
-    pub(crate) fn to_bytes(self) -> Bytes {
+    /// The value of the row with this key.
+    pub(crate) fn to_bytes(self, key: &[u8]) -> Bytes {
         let flags = (u8::from(self.lease_ttl.is_some()) * IS_LEASED)
             | (u8::from(!self.is_held) * IS_ONLY_LEASED)
             | (u8::from(self.is_retained) * IS_RETAINED)
             | (u8::from(self.is_protected) * IS_PROTECTED)
             | (u8::from(self.is_unlisted) * IS_UNLISTED)
+            | (u8::from(self.is_damaged) * IS_DAMAGED)
             | (u8::from(self.is_tombstone) * IS_TOMBSTONE)
             | (u8::from(self.is_index) * IS_INDEX);
         let mut bytes = Vec::with_capacity(ENTRY_BYTES);
@@ -88,12 +96,24 @@ impl Entry {
             u32::try_from(self.lease_ttl.unwrap_or_default().as_secs()).unwrap_or(u32::MAX),
         );
         bytes.put_u32(self.length as u32); // MAX_RECORD is below 2^32.
-        bytes.put_u128(self.mark);
+        bytes.put_slice(&self.mark.to_be_bytes()[..MARK_BYTES]);
+        bytes.put_u64(self.version);
         bytes.put_u64(self.source.to_u64());
+        bytes.extend(checksum(key, &bytes));
         bytes.into()
     }
 
-    pub(crate) fn from_bytes(mut bytes: &[u8]) -> Result<Self, StoreError> {
+    /// Parses the value of the row with this key. Fails if either is damaged.
+    pub(crate) fn from_bytes(key: &[u8], value: &[u8]) -> Result<Self, StoreError> {
+        let checked = value
+            .split_last_chunk()
+            .filter(|(fields, sum)| checksum(key, fields) == **sum);
+        let Some((mut bytes, _)) = checked else {
+            return Err(StoreError::Corrupt {
+                what: "the metadata of a record differs from what was written".to_owned(),
+            });
+        };
+
         let expiry = take_time(&mut bytes)?;
         let due = take_time(&mut bytes)?;
         let [flags, class] = take(&mut bytes)?;
@@ -106,16 +126,40 @@ impl Entry {
             is_retained: flags & IS_RETAINED != 0,
             is_protected: flags & IS_PROTECTED != 0,
             is_unlisted: flags & IS_UNLISTED != 0,
+            is_damaged: flags & IS_DAMAGED != 0,
             is_tombstone: flags & IS_TOMBSTONE != 0,
             is_index: flags & IS_INDEX != 0,
             replicas: ReplicaClass::from_u8(class).ok_or_else(|| StoreError::Corrupt {
                 what: format!("an entry has the replica class {class}"),
             })?,
             length: u32::from_be_bytes(take(&mut bytes)?).into(),
-            mark: u128::from_be_bytes(take(&mut bytes)?),
+            mark: mark_from_bytes(take(&mut bytes)?),
+            version: u64::from_be_bytes(take(&mut bytes)?),
             source: Source::new(u64::from_be_bytes(take(&mut bytes)?)),
         })
     }
+
+    /// The time under which each index by time lists the record; `None` if it does not.
+    pub(crate) fn indexed_times(self) -> [(Table, Option<UnixTime>); 2] {
+        let is_scheduled = self.lease_ttl.is_some() || self.due != UnixTime::default();
+        [
+            (Table::ByExpiry, self.is_deletable().then_some(self.expiry)),
+            (Table::ByDue, is_scheduled.then_some(self.due)),
+        ]
+    }
+}
+
+/// The checksum of a row of [`Table::Entries`]. It covers the key, so that a damaged key does not
+/// move the entry to another slot.
+pub(crate) fn checksum(key: &[u8], fields: &[u8]) -> [u8; 4] {
+    let hash = blake3::Hasher::new().update(key).update(fields).finalize();
+    std::array::from_fn(|index| hash.as_bytes()[index])
+}
+
+fn mark_from_bytes(bytes: [u8; MARK_BYTES]) -> u128 {
+    let mut padded = [0; 16];
+    padded[..MARK_BYTES].copy_from_slice(&bytes);
+    u128::from_be_bytes(padded)
 }
 
 fn take_time(bytes: &mut &[u8]) -> Result<UnixTime, StoreError> {
@@ -157,6 +201,7 @@ mod tests {
         fn encodings_round_trip_and_preserve_order(
             a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), lease_ttl: Option<u32>, is_tombstone: bool,
             class in prop_oneof![0..4u8, 16..240u8], length: u32, mark: u128, source: u64, is_index: bool,
+            version: u64, is_damaged: bool, bit in 0..8 * (SLOT_BYTES + ENTRY_BYTES),
         ) {
             let s = UnixTime::from_secs(s);
             let t = UnixTime::from_secs(t);
@@ -176,8 +221,14 @@ mod tests {
             let is_retained = mark % 3 == 0;
             let is_protected = mark % 5 == 0;
             let is_unlisted = mark % 7 == 0;
-            let entry = Entry { expiry: s, due: t, lease_ttl, is_held, is_retained, is_protected, is_unlisted, is_tombstone, is_index, replicas, length, mark, source };
-            prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);
+            let mark = mark << 32;
+            let entry = Entry { expiry: s, due: t, lease_ttl, is_held, is_retained, is_protected, is_unlisted, is_damaged, is_tombstone, is_index, replicas, length, mark, version, source };
+            prop_assert_eq!(Entry::from_bytes(&x, &entry.to_bytes(&x)).unwrap(), entry);
+
+            let mut row = [&x[..], &entry.to_bytes(&x)].concat();
+            row[bit / 8] ^= 1 << (bit % 8);
+            let (key, value) = row.split_at(SLOT_BYTES);
+            prop_assert!(Entry::from_bytes(key, value).is_err());
         }
     }
 

@@ -57,7 +57,12 @@ impl Meta<'_> {
         if let Some(known) = changed.or_else(|| self.cache?.rows().get(key).cloned()) {
             return Ok(known);
         }
-        let value = self.tables.0.get(Table::Meta, &[key])?.pop().flatten();
+        let value = self
+            .tables
+            .backend
+            .get(Table::Meta, &[key])?
+            .pop()
+            .flatten();
         if let Some(cache) = self.cache {
             cache.insert(key, value.as_deref());
         }

@@ -1,6 +1,7 @@
 //! Reading a store from any thread, while it is written.
 
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -56,15 +57,9 @@ impl Reader {
         slot: Slot,
         entry: Entry,
     ) -> Result<Option<StoredRecord>, StoreError> {
-        let damaged = || StoreError::Corrupt {
-            what: format!(
-                "the record under the key {} differs from what was written",
-                slot.key
-            ),
-        };
         let content = self.0.tables()?.bodies(&[(slot, entry)])?.pop().flatten();
         content
-            .map(|content| content.into_stored(slot).ok_or_else(damaged))
+            .map(|content| content.into_stored(slot).ok_or_else(|| damaged(&slot)))
             .transpose()
     }
 
@@ -184,6 +179,26 @@ impl Reader {
         })
     }
 
+    /// The number of records that a read or the scrub has found damaged, and that are not restored
+    /// yet. Answered from memory.
+    #[must_use]
+    pub fn count_damaged(&self) -> usize {
+        // The writer flags a suspect before it forgets the suspicion, so this order misses none.
+        let tables = self.0.tables();
+        let suspects = tables.map_or(0, |tables| tables.findings.suspects.lock().len());
+        suspects + self.0.index().damaged.len()
+    }
+
+    /// The first `limit` slots after `after` whose records are [flagged](Entry::is_damaged) as
+    /// damaged. Answered from memory.
+    #[must_use]
+    pub fn damaged(&self, after: Option<Slot>, limit: usize) -> Vec<Slot> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let index = self.0.index();
+        let slots = index.damaged.range((start, Bound::Unbounded));
+        slots.take(limit).copied().collect()
+    }
+
     /// Whether there may be records under a key; if false, there are none. Answered from memory.
     #[must_use]
     pub fn may_hold(&self, key: Key) -> bool {
@@ -273,13 +288,20 @@ impl Reader {
     }
 }
 
+/// The error for a read of a damaged record.
+pub(crate) fn damaged(slot: &Slot) -> StoreError {
+    StoreError::Corrupt {
+        what: format!("the record under the key {} cannot be read", slot.key),
+    }
+}
+
 impl Shared {
     fn tables(&self) -> Result<Tables, StoreError> {
         let tables = self.tables.read();
         tables.clone().ok_or(StoreError::Closed)
     }
 
-    fn index(&self) -> RwLockReadGuard<'_, Index> {
+    pub(crate) fn index(&self) -> RwLockReadGuard<'_, Index> {
         self.index.read()
     }
 

@@ -2,7 +2,7 @@
 
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
-use kad_core::record::{MAX_CLOCK_SKEW, RawRecord, ReplicaClass, Slot};
+use kad_core::record::{Content, MAX_CLOCK_SKEW, RawRecord, ReplicaClass, Slot};
 use kad_core::{Duration, Kind, Record, RecordError, Rules, UnixTime};
 
 use crate::layout::ROW_BYTES;
@@ -154,6 +154,8 @@ pub struct Entry {
     pub is_protected: bool,
     /// Whether it is [unlisted](crate::Store::unlist), so that repair does not spread it.
     pub is_unlisted: bool,
+    /// Whether its bytes [could not be read](crate::Store::check_damage) at the last attempt.
+    pub is_damaged: bool,
     /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
     /// Whether it is an [index](kad_core::record::Content::Index).
@@ -164,6 +166,8 @@ pub struct Entry {
     pub length: u64,
     /// Its [`mark`](RawRecord::mark), a hash that reveals damage to the record.
     pub mark: u128,
+    /// Its [`version`](RawRecord::version), which keeps older versions out while it is damaged.
+    pub version: u64,
     /// The subnet that stored or last republished it; [`Source::UNKNOWN`] for leased records.
     pub source: Source,
 }
@@ -176,6 +180,27 @@ const FALLBACK_TTL: Duration = Duration::from_secs(3600);
 pub const RETAINED_TTL: Duration = Duration::from_secs(24 * 3600);
 
 impl Entry {
+    /// The entry of an ordinary replica that this node has stored.
+    pub(crate) fn of(raw: &RawRecord) -> Self {
+        Self {
+            expiry: raw.expiry(),
+            due: UnixTime::default(),
+            lease_ttl: None,
+            is_held: true,
+            is_retained: raw.content() == Content::SHARED,
+            is_protected: false,
+            is_unlisted: false,
+            is_damaged: false,
+            is_tombstone: raw.is_tombstone(),
+            is_index: raw.content() == Content::Index,
+            replicas: raw.replicas(),
+            length: raw.as_bytes().len() as u64,
+            mark: raw.mark(),
+            version: raw.version(),
+            source: Source::UNKNOWN,
+        }
+    }
+
     /// Whether the record stays until it is removed, whatever its expiry. A leased tombstone does
     /// not.
     pub(crate) const fn is_permanent(&self) -> bool {
@@ -222,7 +247,7 @@ impl Entry {
 
 /// Each record counts as at least 2 KiB, which is what a small record takes in the file of redb. So
 /// [`Limits::max_bytes`] also bounds the number of records. Only the tombstones of a cluster, which
-/// are kept for good, count with the size of their rows: 313 bytes and the key.
+/// are kept for good, count with the size of their rows: 321 bytes and the key.
 pub const MIN_COUNTED_BYTES: u64 = 2048;
 
 /// The largest reserve: 64 MB, or 31,000 small signed records.

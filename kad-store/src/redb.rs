@@ -19,10 +19,17 @@
 //! - **Both halves** are needed. The directory has an empty file with the id of its database, and
 //!   neither half is opened or changed if the other is missing or belongs to another store.
 //! - **I/O errors**: redb refuses all operations after one until the file is opened again. The next
-//!   call does that, so records can be read while the disk is full.
+//!   call does that, so records can be read while the disk is full. No error deletes a body.
+//! - **A damaged page** cannot be written either, so the readable rows are copied into a new file.
+//!   The old file stays beside it, with `.damaged-1` appended to its name. The next commit fails
+//!   with [`StoreError::Conflict`], which makes the store read its rows again.
+//! - **A file that is deleted** while it is open is written again. While it is moved or replaced,
+//!   commits fail.
 
+mod file;
 mod marker;
 mod packs;
+mod salvage;
 
 use std::fmt;
 use std::io;
@@ -30,7 +37,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ::redb::{
     AccessGuard, Builder, Database, DatabaseError, Error as RedbError, ReadOnlyTable,
@@ -38,8 +45,9 @@ use ::redb::{
     TableDefinition, TableError, WriteTransaction,
 };
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, MutexGuard};
 
+use self::file::{DatabaseFile, Open};
 use self::marker::Expected;
 use self::packs::{Extent, Packs, loss_detector};
 use crate::{Backend, Change, Commit, Pair, StoreError, Table, format};
@@ -97,21 +105,11 @@ impl Default for RedbConfig {
 
 /// Records in a file, and in a directory beside it.
 pub struct RedbBackend {
-    path: PathBuf,
+    file: DatabaseFile,
     /// The directory of the packs.
     directory: PathBuf,
     writer: Mutex<Writer>,
-    open: Open,
-    /// `None` while the file cannot be opened.
-    database: Mutex<Option<Database>>,
-    /// The tables as of the last commit.
-    committed: RwLock<Option<Arc<Tables>>>,
-    /// Whether an I/O error occurred since the file was opened.
-    has_failed: AtomicBool,
 }
-
-/// Opens the file; called again after each I/O error.
-type Open = Box<dyn Fn() -> Result<Database, StoreError> + Send + Sync>;
 
 /// The state that only commits and maintenance use.
 struct Writer {
@@ -123,8 +121,6 @@ struct Writer {
     shrink_above: u64,
     /// Whether the last maintenance has left no work, and nothing was committed since.
     is_maintained: bool,
-    /// The keys of the bodies whose packs were missing or too short at the start.
-    lost: Vec<Bytes>,
 }
 
 /// The database as of one commit.
@@ -215,92 +211,45 @@ impl RedbBackend {
 
     fn with_opener(path: PathBuf, open: Open) -> Result<Self, StoreError> {
         let directory = directory_of(&path);
-        let mut extents = Vec::new();
-        let mut lost = Vec::new();
-        let (database, committed, id) = catch_panic(|| {
-            let database = open()?;
-            let expected = expected_by(&database).map_err(store_error)?;
-            marker::check(&path, expected)?;
-            let committed = tables_of(&database)?;
+        let file = DatabaseFile::open(path, open)?;
+        let (extents, lost) = file.read(|tables| {
+            let mut extents = Vec::new();
+            let mut lost = Vec::new();
             let mut is_lost = loss_detector(&directory);
-            for pair in committed.all_extents().map_err(store_error)? {
-                let (key, extent) = pair.map_err(store_error)?;
-                lost.extend(is_lost(extent).then(|| Bytes::copy_from_slice(key.value())));
+            for pair in tables.all_extents()? {
+                let (key, extent) = pair?;
+                lost.extend(is_lost(extent).then(|| to_bytes(key)));
                 extents.push(extent);
             }
-            Ok((database, committed, expected.id))
+            Ok((extents, lost))
         })?;
+        file.lost_bodies.lock().extend(lost);
+
         let writer = Writer {
-            packs: Packs::open(directory.clone(), id, extents)?,
+            packs: Packs::open(directory.clone(), file.id, extents)?,
             unsettled: Vec::new(),
             shrink_above: 0,
             is_maintained: false,
-            lost,
         };
         Ok(Self {
-            path,
+            file,
             directory,
             writer: Mutex::new(writer),
-            open,
-            database: Mutex::new(Some(database)),
-            committed: RwLock::new(Some(committed)),
-            has_failed: AtomicBool::new(false),
         })
-    }
-
-    /// Opens the file again after an I/O error, while readers wait. Takes milliseconds for a file
-    /// of any size.
-    fn reopen(&self) -> Result<(), StoreError> {
-        let mut database = self.database.lock();
-        let mut committed = self.committed.write();
-        if self.has_failed.load(Ordering::Relaxed) {
-            // Close it first, as it is locked while it is open.
-            *committed = None;
-            *database = None;
-            let opened = catch_panic(|| (self.open)())?;
-            *committed = Some(catch_panic(|| tables_of(&opened))?);
-            *database = Some(opened);
-            self.has_failed.store(false, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    /// Runs an operation. After an I/O error, the next call opens the file again.
-    fn attempt<T>(&self, work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-        if self.has_failed.load(Ordering::Relaxed) {
-            self.reopen()?;
-        }
-        let done = catch_panic(work);
-        if let Err(StoreError::Io(_)) = &done {
-            self.has_failed.store(true, Ordering::Relaxed);
-        }
-        done
-    }
-
-    fn read<T>(&self, work: impl Fn(&Tables) -> Result<T, RedbError>) -> Result<T, StoreError> {
-        let read = || {
-            let committed = self.committed.read().clone();
-            work(&*committed.ok_or(StoreError::Closed)?).map_err(store_error)
-        };
-        match self.attempt(read) {
-            // Another call failed, or opened the file again meanwhile.
-            Err(StoreError::Io(_) | StoreError::Closed) => self.attempt(read),
-            done => done,
-        }
     }
 
     fn body(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         loop {
-            let found = self.read(|tables| match tables.extent(key)? {
+            let found = self.file.read(|tables| match tables.extent(key)? {
                 Some(extent) => Ok((Some(extent), None)),
                 None => Ok((None, tables.rows(Table::Bodies).get(key)?.map(to_bytes))),
             })?;
             let (Some(extent), _) = found else {
                 return Ok(found.1);
             };
-            let body = extent.read(&self.directory);
+            let body = extent.read(&self.directory, self.file.id);
             // A commit may have replaced the body meanwhile, and freed its blocks.
-            if self.read(|tables| tables.extent(key))? == Some(extent) {
+            if self.file.read(|tables| tables.extent(key))? == Some(extent) {
                 return body.map(Some);
             }
         }
@@ -315,7 +264,7 @@ impl RedbBackend {
         &self,
         changes: impl Iterator<Item = &'a Change> + Clone,
     ) -> Result<Vec<(Bytes, Extent)>, StoreError> {
-        self.read(|tables| {
+        self.file.read(|tables| {
             let bodies = changes
                 .clone()
                 .filter(|change| change.table == Table::Bodies);
@@ -342,18 +291,9 @@ impl RedbBackend {
         writer
             .unsettled
             .extend(keys.into_iter().cloned().zip(extents.iter().copied()));
-        let written = self.attempt(|| {
-            let database = self.database.lock();
-            let database = database.as_ref().ok_or(StoreError::Closed)?;
-            write(database, commit, &extents).map_err(store_error)?;
-            let committed = Some(tables_of(database)?);
-            *self.committed.write() = committed;
-            Ok(())
-        });
-        // After an error, the tables of the readers may be older than the file.
-        if written.is_err() {
-            self.has_failed.store(true, Ordering::Relaxed);
-        }
+        let written = self
+            .file
+            .write(|database| write(database, commit, &extents));
         self.settle(writer);
         written
     }
@@ -364,7 +304,7 @@ impl RedbBackend {
         if writer.unsettled.is_empty() {
             return;
         }
-        let garbage = self.read(|tables| {
+        let garbage = self.file.read(|tables| {
             let mut garbage = Vec::new();
             for (key, extent) in &writer.unsettled {
                 if tables.extent(key)? != Some(*extent) {
@@ -392,7 +332,7 @@ impl RedbBackend {
         };
         writer.is_maintained = false;
 
-        let moved = self.read(|tables| {
+        let moved = self.file.read(|tables| {
             let mut moved = Vec::new();
             let mut bytes = 0;
             for pair in tables.all_extents()? {
@@ -409,21 +349,22 @@ impl RedbBackend {
         })?;
         if moved.is_empty() {
             // No readable extent points into this pack, so the extents of its remaining bodies must
-            // be damaged. There is nothing left to move.
-            writer.packs.delete(pack);
+            // be damaged. There is nothing to move.
+            writer.packs.suspend_compaction(pack);
             return Ok(());
         }
 
         let mut changes = Vec::with_capacity(moved.len());
         for (key, extent) in moved {
-            let value = match extent.read(&self.directory) {
-                // Drop a body that cannot be read. Its record is still detected as damaged, because
-                // the body is then missing.
-                Err(StoreError::Corrupt { .. }) => None,
-                body => Some(body?),
-            };
-            let table = Table::Bodies;
-            changes.push(Change { table, key, value });
+            match extent.read(&self.directory, self.file.id) {
+                // The body stays where it is, as the error may pass.
+                Err(StoreError::Corrupt { .. }) => writer.packs.suspend_compaction(pack),
+                body => changes.push(Change {
+                    table: Table::Bodies,
+                    key,
+                    value: Some(body?),
+                }),
+            }
         }
 
         // Writing the bodies again moves them to the current pack. Keep the version unchanged, so
@@ -441,39 +382,20 @@ impl RedbBackend {
 
     /// Shrinks the database file after most of its records were removed. Readers wait meanwhile.
     fn shrink_database(&self, writer: &mut Writer) -> Result<(), StoreError> {
-        let records = self.read(|tables| Ok(tables.rows(Table::Entries).len()?))?;
+        let records = self
+            .file
+            .read(|tables| Ok(tables.rows(Table::Entries).len()?))?;
         let limit = MIN_SHRUNK_BYTES + records.min(MAX_SHRUNK_RECORDS) * MAX_BYTES_PER_RECORD;
         if records > MAX_SHRUNK_RECORDS
-            || allocated_bytes(&self.path) <= limit.max(writer.shrink_above)
+            || allocated_bytes(&self.file.path) <= limit.max(writer.shrink_above)
         {
             return Ok(());
         }
-        let mut database = self.database.lock();
-        let mut committed = self.committed.write();
-        let Some(database) = database.as_mut() else {
-            return Ok(());
-        };
-        // Pages cannot move while a read is in progress. The next call tries again.
-        let is_unused = committed
-            .as_ref()
-            .is_some_and(|tables| Arc::strong_count(tables) == 1);
-        if !is_unused {
+        let Some(shrunk) = self.file.compact() else {
             writer.is_maintained = false;
             return Ok(());
-        }
-        *committed = None;
-        let shrunk = catch_panic(|| {
-            database.compact().map_err(store_error)?;
-            // The transactions of the compaction have no `quick_repair`.
-            begin(database)
-                .map_err(store_error)?
-                .commit()
-                .map_err(store_error)?;
-            *committed = Some(tables_of(database)?);
-            Ok(())
-        });
-        self.has_failed.fetch_or(shrunk.is_err(), Ordering::Relaxed);
-        let bytes = allocated_bytes(&self.path);
+        };
+        let bytes = allocated_bytes(&self.file.path);
         writer.shrink_above = if bytes > limit { 2 * bytes } else { 0 };
         shrunk
     }
@@ -484,7 +406,7 @@ impl Backend for RedbBackend {
         if table == Table::Bodies {
             return keys.iter().map(|key| self.body(key)).collect();
         }
-        self.read(|tables| {
+        self.file.read(|tables| {
             let values = keys
                 .iter()
                 .map(|key| Ok(tables.rows(table).get(key)?.map(to_bytes)));
@@ -499,14 +421,23 @@ impl Backend for RedbBackend {
         limit: usize,
     ) -> Result<Vec<Pair>, StoreError> {
         let pairs_of = |rows: &Rows| -> Result<Vec<Pair>, RedbError> {
-            let pairs = rows.range::<&[u8]>(range.clone())?.take(limit);
+            // The caller continues after the last key, so a damaged key would make it skip or repeat
+            // rows. One more row shows whether that key is in order too.
+            let pairs = rows.range::<&[u8]>(range.clone())?;
+            let pairs = pairs.take(limit.saturating_add(1));
             let pairs = pairs.map(|pair| pair.map(|(key, value)| (to_bytes(key), to_bytes(value))));
-            Ok(pairs.collect::<Result<_, _>>()?)
+            let mut pairs: Vec<Pair> = pairs.collect::<Result<_, _>>()?;
+            let starts_in_range = pairs.first().is_none_or(|(key, _)| key[..] >= *range.start);
+            if !starts_in_range || !pairs.is_sorted_by(|(one, _), (next, _)| one < next) {
+                return Err(RedbError::Corrupted("its keys are out of order".to_owned()));
+            }
+            pairs.truncate(limit);
+            Ok(pairs)
         };
         if table != Table::Bodies {
-            return self.read(|tables| pairs_of(tables.rows(table)));
+            return self.file.read(|tables| pairs_of(tables.rows(table)));
         }
-        let mut pairs = self.read(|tables| {
+        let mut pairs = self.file.read(|tables| {
             Ok([pairs_of(tables.rows(table))?, pairs_of(&tables.extents)?].concat())
         })?;
         pairs.sort_unstable();
@@ -517,18 +448,25 @@ impl Backend for RedbBackend {
     }
 
     fn version(&self) -> Result<u64, StoreError> {
-        self.read(|tables| Ok(tables.version))
+        self.file.read(|tables| Ok(tables.version))
     }
 
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
         let writer = &mut *self.writer();
         writer.is_maintained = false;
+        self.file.check()?;
+        if self.file.take_loss() {
+            return Err(StoreError::Conflict);
+        }
+
         let error = match self.apply(writer, commit) {
+            // The commit is not durable if the file was deleted meanwhile.
+            Ok(()) => return self.file.check(),
             Err(StoreError::Io(error)) if is_full(&error) => error,
-            committed => return committed,
+            Err(_) if self.file.take_loss() => return Err(StoreError::Conflict),
+            Err(error) => return Err(error),
         };
-        // After a crash at this point, the removed records are damaged, and are removed when they
-        // are read.
+        // After a crash at this point, the removed records are damaged until they are removed again.
         let removed = self.replaced(
             commit
                 .changes
@@ -546,6 +484,12 @@ impl Backend for RedbBackend {
 
     fn maintain(&self) -> Result<(), StoreError> {
         let writer = &mut *self.writer();
+        self.file.check()?;
+        writer.packs.check()?;
+        if self.file.has_loss() {
+            return Err(StoreError::Conflict);
+        }
+
         self.settle(writer);
         writer.packs.punch(HOLES_PER_STEP);
         // The following steps reset this if they leave work.
@@ -558,7 +502,8 @@ impl Backend for RedbBackend {
     }
 
     fn needs_maintenance(&self) -> bool {
-        !self.writer().is_maintained
+        let writer = self.writer();
+        !writer.is_maintained || self.file.needs_check() || writer.packs.check().is_err()
     }
 
     fn is_exclusive(&self) -> bool {
@@ -566,11 +511,11 @@ impl Backend for RedbBackend {
     }
 
     fn take_lost_bodies(&self) -> Vec<Bytes> {
-        std::mem::take(&mut self.writer().lost)
+        std::mem::take(&mut self.file.lost_bodies.lock())
     }
 
     fn disk_bytes(&self) -> u64 {
-        allocated_bytes(&self.path) + self.writer().packs.allocated_bytes()
+        allocated_bytes(&self.file.path) + self.writer().packs.allocated_bytes()
     }
 }
 
@@ -668,18 +613,22 @@ fn begin(database: &Database) -> Result<WriteTransaction, RedbError> {
     Ok(transaction)
 }
 
-/// Creates empty tables.
+/// Makes an empty database a new store.
 fn initialise(database: &Database) -> Result<(), RedbError> {
     let transaction = begin(database)?;
+    create_tables(&transaction, marker::random_id())?;
+    Ok(transaction.commit()?)
+}
+
+fn create_tables(transaction: &WriteTransaction, id: u64) -> Result<(), RedbError> {
     let mut metadata = transaction.open_table(METADATA)?;
     metadata.insert("format", FORMAT)?;
-    metadata.insert("id", marker::random_id())?;
-    drop(metadata);
+    metadata.insert("id", id)?;
     transaction.open_table(EXTENTS)?;
     for table in Table::ALL {
         transaction.open_table(definition(table))?;
     }
-    Ok(transaction.commit()?)
+    Ok(())
 }
 
 fn expected_by(database: &impl ReadableDatabase) -> Result<Expected, RedbError> {
@@ -735,14 +684,9 @@ fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, RedbError>
 /// created one there.
 fn create(path: &Path) -> Result<(), StoreError> {
     static CREATED: AtomicU64 = AtomicU64::new(0);
-    let mut unfinished = path.as_os_str().to_owned();
     let number = CREATED.fetch_add(1, Ordering::Relaxed);
-    unfinished.push(format!(".{}-{number}.new", std::process::id()));
-    let unfinished = PathBuf::from(unfinished);
-    match std::fs::remove_file(&unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
-        _ => {}
-    }
+    let unfinished = with_suffix(path, &format!(".{}-{number}.new", std::process::id()));
+    remove_if_present(&unfinished)?;
     let database = Builder::new()
         .set_cache_size(1 << 20)
         .create(&unfinished)
@@ -760,9 +704,20 @@ fn create(path: &Path) -> Result<(), StoreError> {
 
 /// The directory of the packs of a database.
 fn directory_of(database: &Path) -> PathBuf {
-    let mut directory = database.as_os_str().to_owned();
-    directory.push(".bodies");
-    directory.into()
+    with_suffix(database, ".bodies")
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// The names in a directory, which need not exist.

@@ -49,8 +49,7 @@ pub struct Scan {
 pub struct Page {
     /// The records, in the order of their slots. May be empty even if there are more pages.
     pub records: Vec<StoredRecord>,
-    /// The slots of damaged records: remove them with
-    /// [`Store::remove_damaged`](crate::Store::remove_damaged).
+    /// The slots of [damaged](crate::Store::check_damage) records.
     pub damaged: Vec<Slot>,
     /// [`Scan::after`] for the next page; `None` after the last page.
     pub next: Option<Slot>,

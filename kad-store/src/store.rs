@@ -15,7 +15,9 @@
 //! share one commit. Later writes see them immediately.
 
 mod admission;
+mod damage;
 mod leases;
+mod mend;
 mod prefetch;
 mod recovery;
 mod retention;
@@ -30,20 +32,19 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
-use kad_core::record::{
-    Content, REDATED_VERSION, RawRecord, Slot, corrects_date, put_status, version_order,
-};
-use kad_core::{Duration, Key, Kind, Record, RecordError, Rules, UnixTime, Verdict};
+use kad_core::record::{Content, RawRecord, Slot, corrects_date, put_status};
+use kad_core::{Duration, Key, Kind, NodeId, Record, RecordError, Rules, UnixTime, Verdict};
 use parking_lot::RwLock;
 
 use self::admission::Full;
+use self::damage::{Recheck, judge_against_damaged};
 pub use self::prefetch::Prefetch;
 use self::prefetch::Prefetched;
 use self::scrub::Scrub;
 pub use self::scrub::{SCRUB_PERIOD, Scrubbed};
 use self::totals::Totals;
 use crate::backend::SLOT_BYTES;
-use crate::format::{MIGRATIONS, migrate};
+use crate::format::{self, FORMAT, FORMAT_KEY, MIGRATIONS, migrate};
 use crate::identity::check_format;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
 use crate::meta::{MetaChanges, RowCache};
@@ -68,6 +69,10 @@ pub const MAX_BATCH_BYTES: usize = 64 << 20;
 const CHECK_VALUES: u8 = 4;
 const CHECK_VALUE_BYTES: usize = 1_000_000;
 
+/// A backend that drops damaged rows makes its next commit conflict. Opening starts again then,
+/// and the later attempts find those rows gone.
+const OPENING_ATTEMPTS: usize = 3;
+
 /// The records of a node in a [`Backend`].
 ///
 /// One thread writes. It should apply all waiting writes, flush once, and then acknowledge them.
@@ -87,6 +92,8 @@ pub struct Store {
     shared: Arc<Shared>,
     put_rule: PutRule,
     rules: Option<Rules>,
+    /// The ids of the keys with which this node signs.
+    authors: Vec<NodeId>,
     limits: Limits,
     /// The sums of all records, including the changes since the last flush.
     totals: Totals,
@@ -106,11 +113,14 @@ pub struct Store {
     prefetched: Prefetched,
     rows: RowCache,
     ownership: Ownership,
-    /// Whether the database has lost commits or applied a late commit, and the index was not
-    /// rebuilt since.
+    /// Whether the database is new, so that its first record has to bring the row with the format.
+    lacks_format: bool,
+    /// Whether the database has lost commits or rows, or applied a late commit, and the index was
+    /// not rebuilt since.
     has_diverged: bool,
     rebuilds: u64,
     scrub: Scrub,
+    recheck: Recheck,
     has_shared_set: bool,
     meta_updates: u64,
 }
@@ -171,8 +181,8 @@ impl SlotWrite<'_> {
 
 impl Store {
     /// Opens the store in a backend. Reads the metadata of all records, but no record. A damaged
-    /// entry counts as absent. A store of an earlier release is migrated, and an interrupted
-    /// migration continues.
+    /// entry is rebuilt from its record. A store of an earlier release is migrated, and an
+    /// interrupted migration continues.
     ///
     /// Opening writes nothing else, but the first commit [fences](StoreError::Fenced) any other
     /// store on the same database; [`claim`](Self::claim) respects a running store.
@@ -188,13 +198,13 @@ impl Store {
 
     fn with_ownership(
         backend: Arc<dyn Backend>,
-        mut ownership: Ownership,
+        ownership: Ownership,
         limits: Limits,
     ) -> Result<Self, StoreError> {
         check_format(&*backend)?;
-        migrate(&*backend, &mut ownership, MIGRATIONS)?;
+        let lacks_format = format::is_new(&*backend)?;
 
-        let tables = Tables(backend);
+        let tables = Tables::new(backend);
         let scrub = Scrub::load(&tables)?;
         let shared = Shared {
             tables: RwLock::new(Some(tables.clone())),
@@ -208,6 +218,7 @@ impl Store {
             shared: Arc::new(shared),
             put_rule: Arc::new(put_status),
             rules: None,
+            authors: Vec::new(),
             limits,
             totals: Totals::default(),
             disk: DiskBudget::UNLIMITED,
@@ -220,16 +231,33 @@ impl Store {
             prefetched: Prefetched::default(),
             rows: RowCache::default(),
             ownership,
+            lacks_format,
             has_diverged: false,
             rebuilds: 0,
             scrub,
+            recheck: Recheck::default(),
             has_shared_set: false,
             meta_updates: 0,
         };
 
-        store.load()?;
+        let mut loaded = store.migrate_and_load();
+        for _ in 1..OPENING_ATTEMPTS {
+            if matches!(loaded, Err(StoreError::Conflict)) {
+                store.ownership.resolve()?;
+                loaded = store.migrate_and_load();
+            }
+        }
+        loaded?;
+
         store.publish_fullness();
         Ok(store)
+    }
+
+    fn migrate_and_load(&mut self) -> Result<(), StoreError> {
+        if !self.lacks_format {
+            migrate(&*self.tables.backend, &mut self.ownership, MIGRATIONS)?;
+        }
+        self.load()
     }
 
     /// An empty store in memory.
@@ -258,6 +286,12 @@ impl Store {
         self.rules = Some(rules);
     }
 
+    /// Sets the ids of the keys with which this node signs. The lease of a key-value pair passes to a later
+    /// version with one of these authors, which a store from a backup has missed.
+    pub fn set_authors(&mut self, authors: impl IntoIterator<Item = NodeId>) {
+        self.authors = authors.into_iter().collect();
+    }
+
     /// Sets by how much the store may still grow on its disk. Each admitted record reduces the
     /// budget.
     pub fn set_disk_budget(&mut self, budget: DiskBudget) {
@@ -272,7 +306,7 @@ impl Store {
     /// unless the slot is leased. If it is `Unchanged`, only the metadata can change:
     /// [`Origin::Lease`] leases the record and sets its due time, and [`Origin::Republished`] sets
     /// only the schedule of an existing lease. The lease of a key-value pair ends when another
-    /// version is stored without a lease.
+    /// version is stored without a lease, unless this node [has leased](Self::set_authors) that too.
     ///
     /// # When a limit is reached
     /// The verdict is `Full` or `KeyFull`, and the slot does not change. Unexpired records are
@@ -322,22 +356,27 @@ impl Store {
             put.origin,
             Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN) | Origin::ReadRepair(_)
         );
-        let is_hidden =
-            |raw: &&RawRecord| is_local && slot.kind != Kind::Immutable && raw.expiry() <= now;
-        let old_raw = old
-            .and_then(|old| old.raw.as_ref())
-            .filter(|raw| !is_hidden(raw));
-        let verdict = self.judge(old_raw, put);
+        let visible =
+            old.filter(|old| !is_local || slot.kind == Kind::Immutable || old.entry.expiry > now);
+        let old_raw = visible.and_then(|old| old.raw.as_ref());
+        let damaged = visible.filter(|old| old.raw.is_none()).map(|old| old.entry);
+        let verdict = match damaged {
+            Some(entry) => judge_against_damaged(&entry, put),
+            None => self.judge(old_raw, put),
+        };
 
         // Work out what to write. If the stored bytes stay the same, only the entry is updated.
         let is_same = |stored: &&SlotContent| {
             let bytes = stored.raw.as_ref().map(RawRecord::as_bytes);
             bytes == Some(put.record.as_bytes())
         };
+        // The replica that restores an immutable value may expire sooner than the value did.
+        let earlier_expiry = damaged.map_or(expiry, |entry| entry.expiry);
+        let new_raw = put.record.as_raw().with_expiry(expiry.max(earlier_expiry));
         let version = match (verdict, old.filter(|_| old_raw.is_some()), put.origin) {
             (Verdict::Stored, ..) => match stored.as_ref().filter(is_same) {
                 Some(same) => Version::Stored(same.entry, expiry),
-                None => Version::New(put.record.as_raw()),
+                None => Version::New(&new_raw),
             },
             (Verdict::Unchanged, Some(old), Origin::Lease { .. } | Origin::Republished { .. }) => {
                 Version::Stored(old.entry, old.entry.expiry)
@@ -351,7 +390,7 @@ impl Store {
         let old_version = old.and_then(|old| old.raw.as_ref());
         let is_overwritten = slot.kind == Kind::KeyValue
             && matches!(put.origin, Origin::Peer(_) | Origin::ReadRepair(_))
-            && old_version.is_some_and(|old| ends_lease(old, put.record));
+            && old.is_some_and(|old| old.entry.lease_ttl.is_some() && self.ends_lease(old, put));
         // The lease of a tombstone only keeps older versions away, so a later value does not inherit it.
         let follows_deletion =
             old.is_some_and(|old| old.entry.is_tombstone) && !put.record.is_tombstone();
@@ -423,7 +462,7 @@ impl Store {
     /// Extends the TTL of an immutable value, like a [`put`](Self::put) of the value with this
     /// expiry.
     ///
-    /// If the value is absent or expired, the verdict is `Wanted`. If there is also no space for a
+    /// If the value is absent, expired or damaged, the verdict is `Wanted`. If there is also no space for a
     /// large value, the verdict is `Full`, so that a full node does not fetch the value in vain.
     /// The value's bytes are neither read nor written, so this method does not detect damage.
     ///
@@ -437,7 +476,8 @@ impl Store {
     ) -> Result<Verdict, StoreError> {
         let slot = Slot::new(key, Kind::Immutable);
         let now = self.totals.now();
-        let Some(old) = self.entry_of(&slot)?.filter(|old| !old.has_expired(now)) else {
+        let is_served = |old: &Entry| !old.has_expired(now) && !old.is_damaged;
+        let Some(old) = self.entry_of(&slot)?.filter(is_served) else {
             let admitted = self
                 .admit_large_value(source)
                 .inspect_err(|full| self.count_refusal(*full));
@@ -512,21 +552,15 @@ impl Store {
         let is_protected = lease_ttl.is_none() && before.is_some_and(|before| before.is_protected);
         let (mut entry, body) = match version {
             Version::New(raw) => {
+                let replica = Entry::of(raw);
                 let entry = Entry {
-                    expiry: raw.expiry(),
                     due,
                     lease_ttl,
                     is_held,
-                    is_retained: raw.content() == Content::SHARED
-                        || old.is_some_and(|old| old.is_retained),
+                    is_retained: replica.is_retained || old.is_some_and(|old| old.is_retained),
                     is_protected,
-                    is_unlisted: false,
-                    is_tombstone: raw.is_tombstone(),
-                    is_index: raw.content() == Content::Index,
-                    replicas: raw.replicas(),
-                    length: raw.as_bytes().len() as u64,
-                    mark: raw.mark(),
                     source,
+                    ..replica
                 };
                 (entry, Some(raw.as_bytes().clone()))
             }
@@ -658,19 +692,6 @@ impl Store {
         }
     }
 
-    /// Removes a record if it is damaged, that is if [`Reader::get`] fails with
-    /// [`StoreError::Corrupt`]; returns whether it was. The next comparison with other nodes then
-    /// restores it.
-    ///
-    /// # Errors
-    /// As for [`put`](Self::put).
-    pub fn remove_damaged(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        match self.content_of(slot)? {
-            Some(SlotContent { raw: None, .. }) => self.remove(slot),
-            _ => Ok(false),
-        }
-    }
-
     /// Removes up to `limit` expired records, earliest expiry first, and returns how many it
     /// removed. Leased and [protected](Self::protect) records stay. The cost depends only on the
     /// number of removed records.
@@ -711,8 +732,7 @@ impl Store {
                 Some(entry) if entry.expiry == time && entry.is_deletable() => {
                     expired.push((slot, entry));
                 }
-                // The index row has no matching entry because the entry was damaged. Remove the
-                // row.
+                // The row of the index is damaged, as it matches no entry.
                 _ => orphans.push(unindex(Table::ByExpiry, time, &slot)),
             }
         }
@@ -737,6 +757,11 @@ impl Store {
     /// operation detects that.
     pub fn flush(&mut self) -> Result<(), StoreError> {
         self.recover().inspect_err(|_| self.roll_back())?;
+        let records_format = self.lacks_format && !self.changes.is_empty();
+        if records_format {
+            self.meta
+                .insert(FORMAT_KEY.into(), Some(FORMAT.to_string().into()));
+        }
         let committed = if self.has_changes() {
             self.commit(&self.to_commit())
         } else {
@@ -748,6 +773,7 @@ impl Store {
         // the backend applied the commit anyway.
         let changes = self.take_batch();
         if committed.is_ok() {
+            self.lacks_format &= !records_format;
             let mut index = self.shared.index_mut();
             for (slot, changed) in &changes {
                 index.replace(slot, changed.before, changed.after);
@@ -792,11 +818,18 @@ impl Store {
         self.totals.next_expiry()
     }
 
+    /// The earliest time at which a leased record is due to be republished, which may be in the
+    /// past.
+    #[must_use]
+    pub fn first_due(&self) -> Option<UnixTime> {
+        self.totals.first_due()
+    }
+
     /// Whether the backend [may have work](Backend::needs_maintenance) for
     /// [`maintain`](Self::maintain).
     #[must_use]
     pub fn needs_maintenance(&self) -> bool {
-        self.tables.0.needs_maintenance()
+        self.tables.backend.needs_maintenance()
     }
 
     /// Lets the backend do its [background work](Backend::maintain). Call it about once a second
@@ -805,13 +838,13 @@ impl Store {
     /// # Errors
     /// Errors of the backend.
     pub fn maintain(&mut self) -> Result<(), StoreError> {
-        self.tables.0.maintain()
+        self.tables.backend.maintain()
     }
 
     /// The bytes that the backend takes on a disk of this machine.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
-        self.tables.0.disk_bytes()
+        self.tables.backend.disk_bytes()
     }
 
     /// Returns a reader, which always sees the latest flush.
@@ -862,39 +895,32 @@ impl Store {
 
             // Update the two time indexes. The time is part of a row's key, so changing it means
             // deleting one row and inserting another.
-            let expiry = |entry: Entry| entry.is_deletable().then_some(entry.expiry);
-            let due = |entry: Entry| {
-                (entry.lease_ttl.is_some() || entry.due != UnixTime::default()).then_some(entry.due)
+            let rows_of = |entry: Option<Entry>| {
+                let rows = entry.into_iter().flat_map(Entry::indexed_times);
+                rows.filter_map(|(table, time)| Some((table, time?)))
             };
-            let times = [
-                (
-                    Table::ByExpiry,
-                    before.and_then(expiry),
-                    after.and_then(expiry),
-                ),
-                (Table::ByDue, before.and_then(due), after.and_then(due)),
-            ];
             let mut push = |table, key: &[u8], value| {
                 let key = Bytes::copy_from_slice(key);
                 all.push(Change { table, key, value });
             };
-            for (table, before, after) in times
-                .into_iter()
-                .filter(|(_, before, after)| before != after)
+            for (table, time) in rows_of(before).filter(|row| !rows_of(after).any(|it| it == *row))
             {
-                if let Some(time) = before {
-                    push(table, &timed_to_bytes(time, &key), None);
-                }
-                if let Some(time) = after {
-                    push(table, &timed_to_bytes(time, &key), Some(Bytes::new()));
-                }
+                push(table, &timed_to_bytes(time, &key), None);
+            }
+            for (table, time) in rows_of(after).filter(|row| !rows_of(before).any(|it| it == *row))
+            {
+                push(table, &timed_to_bytes(time, &key), Some(Bytes::new()));
             }
 
             // A record that was added and removed within this batch never reaches the backend.
             if before.is_none() && after.is_none() {
                 continue;
             }
-            push(Table::Entries, &key, after.map(Entry::to_bytes));
+            push(
+                Table::Entries,
+                &key,
+                after.map(|entry| entry.to_bytes(&key)),
+            );
             // Leave the body alone if only the metadata has changed.
             if after.is_none() || changed.body.is_some() {
                 push(Table::Bodies, &key, changed.body.clone());
@@ -1050,16 +1076,6 @@ fn unindex(table: Table, time: UnixTime, slot: &Slot) -> Change {
         key,
         value: None,
     }
-}
-
-/// Whether storing the key-value pair `new` ends the lease on `old`.
-///
-/// Any different version does, unless both have the same author and either was redated (signed
-/// again to correct a date in the future). The lease thus passes from a postdated pair to its
-/// redated replacement, and from there back to the author's earlier version.
-fn ends_lease(old: &RawRecord, new: &RawRecord) -> bool {
-    let is_redated = old.version() == REDATED_VERSION || new.version() == REDATED_VERSION;
-    version_order(old, new).is_ne() && !(is_redated && old.author() == new.author())
 }
 
 #[cfg(test)]

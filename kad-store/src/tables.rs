@@ -1,11 +1,16 @@
 //! Reads slots, metadata and records from the tables of a backend.
+//!
+//! Every read passes through here, so this module also notes the damage that reads meet.
 
+use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use kad_core::UnixTime;
 use kad_core::record::{RawRecord, Slot};
+use parking_lot::Mutex;
 
 use crate::layout::{TIMED_KEY_BYTES, slot_from_bytes, slot_to_bytes, timed_from_bytes};
 use crate::{Backend, Entry, MAX_PAGE_RECORDS, Pair, Scan, StoreError, StoredRecord, Table};
@@ -15,24 +20,53 @@ use crate::{Backend, Entry, MAX_PAGE_RECORDS, Pair, Scan, StoreError, StoredReco
 const MAX_PAIRS: usize = MAX_PAGE_RECORDS + 1;
 
 #[derive(Clone)]
-pub(crate) struct Tables(pub(crate) Arc<dyn Backend>);
+pub(crate) struct Tables {
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) findings: Arc<Findings>,
+}
+
+/// Damage that a read has met, and that the writer has not handled yet.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// The records whose bodies could not be read, and that are not flagged as damaged. Each has an
+    /// entry, which bounds their number.
+    pub(crate) suspects: Mutex<BTreeSet<Slot>>,
+    /// Whether an entry or an index by time is damaged.
+    pub(crate) has_damaged_rows: AtomicBool,
+}
 
 /// The content of a slot.
 #[derive(Debug, Clone)]
 pub(crate) struct SlotContent {
-    /// The record; `None` if it is damaged, so that any record may replace it.
+    /// The record; `None` if it is damaged.
     pub(crate) raw: Option<RawRecord>,
     pub(crate) entry: Entry,
 }
 
 impl Tables {
-    /// The metadata of the records in these slots. A damaged entry counts as absent, so that repair
-    /// replaces it.
+    pub(crate) fn new(backend: Arc<dyn Backend>) -> Self {
+        Self {
+            backend,
+            findings: Arc::default(),
+        }
+    }
+
+    /// The metadata of the records in these slots.
     pub(crate) fn entries(&self, slots: &[Slot]) -> Result<Vec<Option<Entry>>, StoreError> {
-        let entries = self.get(Table::Entries, slots)?.into_iter();
-        Ok(entries
-            .map(|entry| Entry::from_bytes(&entry?).ok())
-            .collect())
+        let parse = |(slot, row): (&Slot, Option<Bytes>)| {
+            row.map(|row| Entry::from_bytes(&slot_to_bytes(slot), &row))
+                .transpose()
+        };
+        self.get(Table::Entries, slots)
+            .and_then(|rows| slots.iter().zip(rows).map(parse).collect())
+            .inspect_err(|error| self.note_damaged_rows(error))
+    }
+
+    fn note_damaged_rows(&self, error: &StoreError) {
+        if matches!(error, StoreError::Corrupt { .. }) {
+            let findings = &self.findings;
+            findings.has_damaged_rows.store(true, Ordering::Relaxed);
+        }
     }
 
     /// The metadata of the record in a slot.
@@ -46,7 +80,11 @@ impl Tables {
         slot: &Slot,
         entry: &Entry,
     ) -> Result<Option<RawRecord>, StoreError> {
-        Ok(self.body(slot)?.and_then(|body| entry.parse(body)))
+        let raw = self.body(slot)?.and_then(|body| entry.parse(body));
+        if raw.is_none() && !entry.is_damaged {
+            self.findings.suspects.lock().insert(*slot);
+        }
+        Ok(raw)
     }
 
     /// The records for these entries, in the same order; `None` for a record that was removed after
@@ -55,12 +93,9 @@ impl Tables {
         &self,
         entries: &[(Slot, Entry)],
     ) -> Result<Vec<Option<SlotContent>>, StoreError> {
-        let slots: Vec<Slot> = entries.iter().map(|(slot, _)| *slot).collect();
-        let bodies = match self.get(Table::Bodies, &slots) {
-            // Read them one by one, so that a damaged record does not hide the others.
-            Err(StoreError::Corrupt { .. }) => slots.iter().map(|slot| self.body(slot)).collect(),
-            bodies => bodies,
-        }?;
+        let keys = Vec::from_iter(entries.iter().map(|(slot, _)| slot_to_bytes(slot)));
+        let keys = Vec::from_iter(keys.iter().map(|key| &key[..]));
+        let bodies = read_bodies(&*self.backend, &keys)?;
         let read = entries.iter().zip(bodies).map(|((slot, entry), body)| {
             let raw = body.and_then(|body| entry.parse(body));
             if raw.is_some() {
@@ -83,9 +118,12 @@ impl Tables {
             let Some(entry) = self.entry(slot)? else {
                 return Ok(None);
             };
-            let raw = self.record(slot, &entry)?;
-            if raw.is_some() || entry == before {
-                return Ok(Some(SlotContent { raw, entry }));
+            if entry == before {
+                let raw = self.record(slot, &entry)?;
+                // A commit between these two reads is no damage either.
+                if raw.is_some() || self.entry(slot)? == Some(entry) {
+                    return Ok(Some(SlotContent { raw, entry }));
+                }
             }
             before = entry;
         }
@@ -93,28 +131,22 @@ impl Tables {
 
     /// The bytes in a slot; `None` if they are absent or unreadable.
     pub(crate) fn body(&self, slot: &Slot) -> Result<Option<Bytes>, StoreError> {
-        match self.get(Table::Bodies, &[*slot]) {
-            Err(StoreError::Corrupt { .. }) => Ok(None),
-            body => Ok(body?.pop().flatten()),
-        }
+        let mut bodies = read_bodies(&*self.backend, &[&slot_to_bytes(slot)])?;
+        Ok(bodies.pop().flatten())
     }
 
-    fn get(&self, table: Table, slots: &[Slot]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        if slots.is_empty() {
-            return Ok(Vec::new());
-        }
+    pub(crate) fn get(
+        &self,
+        table: Table,
+        slots: &[Slot],
+    ) -> Result<Vec<Option<Bytes>>, StoreError> {
         let keys: Vec<_> = slots.iter().map(slot_to_bytes).collect();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-        let values = self.0.get(table, &keys)?;
-        if values.len() == keys.len() {
-            Ok(values)
-        } else {
-            Err(StoreError::backend("it returned a wrong number of values"))
-        }
+        get(&*self.backend, table, &keys)
     }
 
     /// The slots in the range of a scan, with their entries. `expected` is the number that the
-    /// caller is likely to need. Damaged entries are left out.
+    /// caller is likely to need.
     pub(crate) fn entries_in(
         &self,
         scan: &Scan,
@@ -127,12 +159,18 @@ impl Tables {
             _ => end.clone(),
         };
         let pairs = self.pairs(Table::Entries, start..end, expected);
-        let parse = |(slot, entry): Pair| {
-            slot_from_bytes(&slot)
-                .ok()
-                .zip(Entry::from_bytes(&entry).ok())
+        let parse = |(key, row): Pair| {
+            let Ok(slot) = slot_from_bytes(&key) else {
+                return Ok(None);
+            };
+            let entry = match Entry::from_bytes(&key, &row) {
+                Ok(entry) => Some(entry),
+                // If a lookup does not find the row, its key is damaged, and it belongs to no slot.
+                Err(_) => self.entry(&slot)?,
+            };
+            Ok(entry.map(|entry| (slot, entry)))
         };
-        pairs.filter_map(move |pair| pair.map(parse).transpose())
+        pairs.filter_map(move |pair| pair.and_then(parse).transpose())
     }
 
     /// The slots of an index by time, earliest first. Both times are included.
@@ -163,9 +201,12 @@ impl Tables {
         let mut next_limit = Some(expected.clamp(1, MAX_PAIRS));
         let pages = std::iter::from_fn(move || {
             let limit = next_limit.take()?;
-            let page = match self.0.range(table, &start[..]..&end[..], limit) {
+            let page = match self.backend.range(table, &start[..]..&end[..], limit) {
                 Ok(page) => page,
-                Err(error) => return Some(vec![Err(error)]),
+                Err(error) => {
+                    self.note_damaged_rows(&error);
+                    return Some(vec![Err(error)]);
+                }
             };
             if let Some((last, _)) = page.last().filter(|_| page.len() >= limit) {
                 start = after(last);
@@ -175,6 +216,43 @@ impl Tables {
         });
         pages.flatten()
     }
+}
+
+/// The bodies under these keys; `None` for a body that is absent or unreadable.
+pub(crate) fn read_bodies(
+    backend: &dyn Backend,
+    keys: &[&[u8]],
+) -> Result<Vec<Option<Bytes>>, StoreError> {
+    match get(backend, Table::Bodies, keys) {
+        Err(StoreError::Corrupt { .. }) if keys.len() == 1 => Ok(vec![None]),
+        // Read them one by one, so that a damaged record does not hide the others.
+        Err(StoreError::Corrupt { .. }) => keys
+            .iter()
+            .map(|key| Ok(read_bodies(backend, &[key])?.pop().flatten()))
+            .collect(),
+        bodies => bodies,
+    }
+}
+
+fn get(
+    backend: &dyn Backend,
+    table: Table,
+    keys: &[&[u8]],
+) -> Result<Vec<Option<Bytes>>, StoreError> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let values = backend.get(table, keys)?;
+    if values.len() == keys.len() {
+        Ok(values)
+    } else {
+        Err(StoreError::backend("it returned a wrong number of values"))
+    }
+}
+
+/// The range of all keys of a table.
+pub(crate) fn all_keys() -> Range<Vec<u8>> {
+    Vec::new()..vec![u8::MAX; TIMED_KEY_BYTES + 1]
 }
 
 /// The smallest key that is greater than this one.

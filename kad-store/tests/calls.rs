@@ -194,7 +194,7 @@ fn ttl_extension_rescheduling_expiry_and_removal_neither_read_nor_write_a_value(
 }
 
 #[test]
-fn a_damaged_entry_costs_only_its_own_record() {
+fn a_damaged_entry_is_rebuilt_from_its_record() {
     let backend = Arc::new(MemoryBackend::default());
     let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
     let [damaged, intact] = [1, 2].map(|number| record(number, 8));
@@ -214,7 +214,7 @@ fn a_damaged_entry_costs_only_its_own_record() {
     let (entry_key, _) = &entries[0];
     tamper(&backend, &[rot(entry_key), rot(b"no slot")]);
     let mut store = Store::open(backend, Limits::default()).unwrap();
-    assert_eq!(store.reader().scan(&Scan::all(9)).unwrap().records.len(), 1);
+    assert_eq!(store.reader().scan(&Scan::all(9)).unwrap().records.len(), 2);
     let repaired = damaged.with_expiry(NOW + Duration::from_secs(600));
     assert_eq!(store.put(put(&repaired)).unwrap(), Verdict::Stored);
     store.flush().unwrap();

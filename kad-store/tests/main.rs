@@ -3,6 +3,8 @@
 
 mod calls;
 mod conformance;
+#[cfg(feature = "redb")]
+mod damage;
 mod faults;
 mod flood;
 #[cfg(all(unix, feature = "redb"))]

@@ -278,7 +278,7 @@ fn flip(path: &Path, bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn a_record_with_one_flipped_bit_is_removed_from_the_store_and_its_index() {
+fn a_record_with_one_flipped_bit_can_be_removed_from_the_store_and_its_index() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     for size in [50, 3000, 60_000] {

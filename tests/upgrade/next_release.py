@@ -89,16 +89,16 @@ def shared_set() -> None:
 def store() -> None:
     """Each entry gets a leading byte, so a row that is migrated twice or never is unreadable. Pages are slow."""
     layout = "kad-store/src/layout.rs"
-    insert_after(layout, "Vec::with_capacity(ENTRY_BYTES);", "bytes.put_u8(0);")
+    insert_after(layout, "bytes.extend(checksum(key, &bytes));", "bytes.insert(0, 0);")
     insert_after(
         layout,
-        "fn from_bytes(mut bytes: &[u8]) -> Result<Self, StoreError> {",
-        "take::<1>(&mut bytes)?; assert_eq!(bytes.len(), ENTRY_BYTES);",
+        "fn from_bytes(key: &[u8], value: &[u8]) -> Result<Self, StoreError> {",
+        "let value = &value[1..]; assert_eq!(value.len(), ENTRY_BYTES);",
     )
     replace(
         "kad-store/src/format.rs",
         "];\n\n/// The format that this release writes.",
-        """|backend, position| {
+        """, |backend, position| {
             eprintln!("migrating a page");
             std::thread::sleep(std::time::Duration::from_millis(50));
             let mut rows = backend.range(Table::Entries, position..&[u8::MAX; 74][..], 17)?.into_iter();

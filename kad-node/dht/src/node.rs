@@ -4,6 +4,7 @@ mod announcer;
 mod call;
 mod capacity;
 mod connect;
+mod damage;
 mod diagnostics;
 mod extend_ttl;
 mod external_address;
@@ -32,6 +33,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use kad_core::driver::QUERY_TIMEOUT;
 use kad_core::outcome::{self};
@@ -208,10 +210,13 @@ pub struct NodeStats {
     pub storage: StorageStats,
     /// Bytes sent and received to compare records with other nodes and to fetch missing ones.
     pub repair_bytes: u64,
+    /// How long the most overdue leased record has been due for republishing.
+    pub republish_delay: Duration,
 }
 
 impl Node {
-    /// Starts the tasks that need a handle: those of the applications, and the update of announcements.
+    /// Starts the tasks that need a handle: those of the applications, the update of announcements,
+    /// and the restoring of damaged records.
     pub(super) fn new(inner: Inner) -> Self {
         let mut node = Self {
             inner: Arc::new(inner),
@@ -231,7 +236,9 @@ impl Node {
         });
         let announcing = node.clone().keep_announcements_current();
         let announcing = TaskGuard::spawn(node.inner.tasks.finite("announcements", announcing));
-        node.application_tasks = Some(tasks.chain([announcing]).collect());
+        let restoring = node.clone().keep_restoring();
+        let restoring = TaskGuard::spawn(node.inner.tasks.finite("restoring", restoring));
+        node.application_tasks = Some(tasks.chain([announcing, restoring]).collect());
         node
     }
 

@@ -110,6 +110,9 @@ impl Storage {
 
     /// Reports a failed read, and lets the writer check the store.
     pub(super) fn on_read_error(&self, error: &Arc<StoreError>) {
+        if matches!(**error, StoreError::Corrupt { .. }) {
+            return self.check_damage();
+        }
         self.health.on_error(error);
         // If the queue is full, the waiting writes check the store as well.
         let _ = self.send(Write::Check);
@@ -140,6 +143,11 @@ impl Storage {
     /// Changes whenever the store works again after a failure.
     pub(super) fn recoveries(&self) -> watch::Receiver<()> {
         self.health.recoveries.subscribe()
+    }
+
+    /// Changes whenever the store has flagged records as damaged.
+    pub(super) fn damage(&self) -> watch::Receiver<()> {
+        self.health.damage.subscribe()
     }
 
     /// Changes after each flush with changed rows, and whenever rows may have changed unnoticed:
@@ -255,10 +263,17 @@ impl Storage {
         ))
     }
 
-    /// Removes a damaged record, without waiting for the result.
-    pub(super) fn discard(&self, slot: Slot) {
-        // If the queue is full, the record stays until the next read finds it.
-        let _ = self.send(Write::Discard(slot));
+    /// Lets the writer flag the records that reads have found damaged, without waiting for it.
+    pub(super) fn check_damage(&self) {
+        // If the queue is full, the writer does so after its next batch.
+        let _ = self.writes.try_send(Write::CheckDamage);
+    }
+
+    /// Removes the records in these slots if they are still damaged. Returns their number once that
+    /// is durable.
+    pub(super) async fn remove_damaged(&self, slots: Vec<Slot>) -> Result<u64, NodeError> {
+        let change = Box::new(move |writer: &mut Writer| writer.remove_damaged(&slots));
+        self.submit(Write::Removal, change).await.await
     }
 
     /// Replaces a row if it differs, without waiting for the result.

@@ -146,8 +146,7 @@ impl Bucket {
         let path = self.path(name);
         match self.client.get(&path).await {
             Err(Error::NotFound { .. }) => {
-                // The node discards damaged records. It must not discard all records while the
-                // whole bucket is missing.
+                // A missing bucket is a failure of the store, and no damage to each of its records.
                 self.check_marker().await?;
                 let what = format!("the object {path} is missing");
                 let mut missing = self.missing();

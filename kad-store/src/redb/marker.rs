@@ -9,6 +9,7 @@
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{directory_of, file_names, pack_number, sync_directory_of};
@@ -34,6 +35,15 @@ pub(super) fn create(directory: &Path, id: u64) -> Result<(), StoreError> {
         File::create(&path)?;
     }
     sync_directory_of(&path)
+}
+
+/// Fails unless the marker is in its directory, which may be an empty mount point otherwise.
+pub(super) fn check_present(directory: &Path, id: u64) -> io::Result<()> {
+    let path = directory.join(name_of(id));
+    path.metadata().map(drop).map_err(|error| {
+        let message = format!("{} cannot be read: {error}", path.display());
+        io::Error::new(error.kind(), message)
+    })
 }
 
 /// Fails if the directory of a missing database has packs or a marker.

@@ -85,8 +85,8 @@ impl Extent {
     }
 
     /// Reads the body. A missing file, a truncated file and an unreadable sector are
-    /// [`StoreError::Corrupt`].
-    pub(super) fn read(self, directory: &Path) -> Result<Bytes, StoreError> {
+    /// [`StoreError::Corrupt`], unless the whole directory of the store `owner` is away.
+    pub(super) fn read(self, directory: &Path, owner: u64) -> Result<Bytes, StoreError> {
         let path = path_of(directory, self.pack);
         let read = || -> io::Result<Vec<u8>> {
             let mut file = File::open(&path)?;
@@ -95,18 +95,22 @@ impl Extent {
             file.read_exact(&mut body)?;
             Ok(body)
         };
-        read().map(Bytes::from).map_err(|error| {
-            let is_lost = matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
-            );
-            if is_lost || cfg!(unix) && error.raw_os_error() == Some(EIO) {
-                StoreError::Corrupt {
-                    what: format!("{} cannot be read: {error}", path.display()),
-                }
-            } else {
-                error.into()
-            }
+        let error = match read() {
+            Ok(body) => return Ok(body.into()),
+            Err(error) => error,
+        };
+
+        let is_lost = matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
+        );
+        let is_bad_sector = cfg!(unix) && error.raw_os_error() == Some(EIO);
+        if !is_lost && !is_bad_sector {
+            return Err(error.into());
+        }
+        marker::check_present(directory, owner)?;
+        Err(StoreError::Corrupt {
+            what: format!("{} cannot be read: {error}", path.display()),
         })
     }
 }
@@ -135,6 +139,8 @@ struct PackUsage {
     live: u64,
     /// Bytes that its file takes on the disk.
     allocated: u64,
+    /// Whether a compaction has met a body that it cannot read, and no body was released since.
+    is_stuck: bool,
 }
 
 #[derive(Debug)]
@@ -160,7 +166,7 @@ impl Packs {
         let names = file_names(&packs.directory)?;
         for number in names.iter().filter_map(|name| pack_number(name)) {
             let allocated = allocated_bytes(&packs.path(number));
-            packs.usage.insert(number, PackUsage { live: 0, allocated });
+            packs.usage.entry(number).or_default().allocated = allocated;
         }
         for extent in &live {
             packs.usage.entry(extent.pack).or_default().live += extent.size();
@@ -179,6 +185,14 @@ impl Packs {
         }
         packs.punch(IMMEDIATE_HOLES);
         Ok(packs)
+    }
+
+    /// Fails if there are packs, but their directory is away.
+    pub(super) fn check(&self) -> io::Result<()> {
+        if self.usage.is_empty() {
+            return Ok(());
+        }
+        marker::check_present(&self.directory, self.owner)
     }
 
     /// Appends bodies, and returns their extents once they are durable. Takes one sync, and three
@@ -215,6 +229,9 @@ impl Packs {
     }
 
     fn create(&mut self) -> Result<Current, StoreError> {
+        // A new directory would be hidden when the old directory is mounted again.
+        self.check()?;
+
         let number = self.next_number;
         self.next_number += 1;
         let mut directory = fs::DirBuilder::new();
@@ -242,6 +259,7 @@ impl Packs {
         for extent in extents {
             if let Some(usage) = self.usage.get_mut(&extent.pack) {
                 usage.live = usage.live.saturating_sub(extent.size());
+                usage.is_stuck = false;
                 self.free(extent.pack, [extent.blocks()]);
             }
         }
@@ -296,7 +314,7 @@ impl Packs {
     }
 
     /// Deletes a pack to which the database does not refer.
-    pub(super) fn delete(&mut self, number: u64) {
+    fn delete(&mut self, number: u64) {
         self.current.take_if(|current| current.number == number);
         self.usage.remove(&number);
         self.garbage.remove(&number);
@@ -314,7 +332,7 @@ impl Packs {
         let wasteful = self
             .usage
             .iter_mut()
-            .filter(|(_, usage)| is_wasteful(usage));
+            .filter(|(_, usage)| is_wasteful(usage) && !usage.is_stuck);
         let (&number, usage) = wasteful.min_by_key(|(_, usage)| usage.live)?;
         // Some file systems report freed blocks only after seconds.
         usage.allocated = allocated_bytes(&path_of(&self.directory, number));
@@ -323,6 +341,11 @@ impl Packs {
         }
         self.current.take_if(|current| current.number == number);
         Some(number)
+    }
+
+    /// Leaves a pack out of compactions until one of its bodies is released.
+    pub(super) fn suspend_compaction(&mut self, number: u64) {
+        self.usage.entry(number).or_default().is_stuck = true;
     }
 
     /// The bytes that all packs take on the disk.

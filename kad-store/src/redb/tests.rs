@@ -1,6 +1,7 @@
 //! Disks that fail, are full, or cannot punch holes.
 
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 
 use ::redb::StorageBackend;
 use ::redb::backends::InMemoryBackend;
@@ -304,13 +305,34 @@ fn without_holes_a_pack_is_compacted_once_it_is_mostly_garbage() {
 }
 
 #[test]
+fn a_compaction_leaves_the_bodies_that_it_cannot_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let backend = RedbBackend::open(&path, &RedbConfig::default()).unwrap();
+    backend.writer().packs.has_holes = false;
+    let mut store = filled(backend, 60);
+    remove_large(&mut store, 0..50).unwrap();
+
+    // For a moment the pack ends early, as during a restore.
+    let pack = path.with_extension("bodies").join("00000000");
+    let bytes = std::fs::read(&pack).unwrap();
+    std::fs::write(&pack, &bytes[..bytes.len() / 2]).unwrap();
+    for _ in 0..3 {
+        store.maintain().unwrap();
+    }
+    assert!(!store.needs_maintenance(), "it does not try forever");
+    std::fs::write(&pack, bytes).unwrap();
+    assert_holds_large(&store, 50..60);
+}
+
+#[test]
 #[cfg(unix)]
 fn a_deleted_pack_is_not_appended_to_and_its_records_are_reported_as_damaged() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
     let open = || RedbBackend::open(&path, &RedbConfig::default()).unwrap();
     let mut store = filled(open(), 5);
-    std::fs::remove_dir_all(path.with_extension("bodies")).unwrap();
+    std::fs::remove_file(path.with_extension("bodies").join("00000000")).unwrap();
     store.put(Put::new(&large(5))).unwrap();
     store.flush().unwrap();
     drop(store);

@@ -1,11 +1,14 @@
 //! Ends leases, and updates the `Meta` rows that are stored alongside the records.
 
-use kad_core::UnixTime;
-use kad_core::record::Slot;
+use kad_core::driver::Origin;
+use kad_core::limits::Source;
+use kad_core::record::{REDATED_VERSION, RawRecord, Slot, version_order};
+use kad_core::{Duration, NodeId, Rules, UnixTime};
 
 use super::{MAX_BATCH_SLOTS, Store};
 use crate::meta::MetaChanges;
-use crate::{Entry, Meta, StoreError};
+use crate::tables::SlotContent;
+use crate::{Entry, Meta, Put, StoreError};
 
 /// Limit on the rows waiting for a flush. It is checked before each update, so the last update can
 /// exceed it.
@@ -90,6 +93,47 @@ impl Store {
         };
         self.change(*slot, Some(old), new, None);
         Ok(())
+    }
+
+    /// Whether storing a key-value pair without a lease ends the lease on `old`.
+    ///
+    /// Another version does, with two exceptions:
+    /// - Both have the same author, and either was redated (signed again to correct a date in the
+    ///   future). The lease thus passes from a postdated pair to its redated replacement, and from
+    ///   there back to the author's earlier version.
+    /// - A peer has a version that this node has leased and forgotten, as its store is from a backup.
+    pub(super) fn ends_lease(&self, old: &SlotContent, put: Put<'_>) -> bool {
+        let new = put.record.as_raw();
+        let is_own = new
+            .author()
+            .is_some_and(|key| self.authors.contains(&NodeId::from_public_key(&key)));
+        let may_be_forgotten =
+            is_own && !new.is_tombstone() && put.origin != Origin::Peer(Source::UNKNOWN);
+        let Some(old) = &old.raw else {
+            let is_same_version = new.version() == old.entry.version && !new.is_tombstone();
+            return !is_same_version && !may_be_forgotten;
+        };
+
+        let is_redated = old.version() == REDATED_VERSION || new.version() == REDATED_VERSION;
+        let keeps_lease = version_order(old, new).is_eq()
+            || is_redated && old.author() == new.author()
+            || may_be_forgotten && self.is_written_as_lease(old, new);
+        !keeps_lease
+    }
+
+    /// Whether the successor of a leased pair was leased too. A record does not say so, but a
+    /// writer that ends a lease gives the pair a TTL of its own.
+    fn is_written_as_lease(&self, old: &RawRecord, new: &RawRecord) -> bool {
+        let ttl_of = |pair: &RawRecord| pair.end().secs_since(pair.issued().unwrap_or_default());
+        // A version is the time of its put, in microseconds.
+        let written = UnixTime::from_secs(Duration::from_micros(new.version()).as_secs());
+        let was_republished = new.issued() > Some(written);
+        let has_default_ttl = |rules: &Rules| ttl_of(new) == rules.max_ttl.as_secs();
+
+        new.end() != UnixTime::NEVER
+            && (was_republished
+                || ttl_of(new) == ttl_of(old)
+                || self.rules.as_ref().is_some_and(has_default_ttl))
     }
 
     /// Marks a stored record as an ordinary replica, after a write without a lease found it already

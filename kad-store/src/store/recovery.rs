@@ -2,20 +2,24 @@
 //!
 //! Both are loaded when the store opens. A commit that returns an error may still have been
 //! applied, so `recover` reads the affected slots back before the next operation. If the database
-//! has *diverged*, by losing commits or applying an abandoned commit late, any slot may differ, and
-//! the index and totals are rebuilt from scratch.
+//! has *diverged*, by losing commits or rows or by applying an abandoned commit late, any slot may
+//! differ, and the index and totals are rebuilt from scratch.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kad_core::Duration;
 use kad_core::record::Slot;
 
 use super::Store;
+use super::mend::Audit;
 use super::totals::Totals;
 use crate::identity::check_format;
 use crate::index::Index;
+use crate::layout::slot_from_bytes;
 use crate::ownership::Ownership;
-use crate::{Backend, Change, Limits, MAX_PAGE_RECORDS, Scan, StoreError};
+use crate::tables::all_keys;
+use crate::{Backend, Change, Limits, MAX_PAGE_RECORDS, StoreError, Table};
 
 impl Store {
     /// Like [`open`](Self::open), but first claims the database, so that no second node starts on
@@ -66,8 +70,8 @@ impl Store {
         self.ownership.release()
     }
 
-    /// How often the store has read all entries again after a [`StoreError::Conflict`].
-    /// Acknowledged records may be missing then, so start a repair when the number grows.
+    /// How often the store has read all entries again after a [`StoreError::Conflict`] or after
+    /// damage to its metadata. Acknowledged records may be missing then, so start a repair when the number grows.
     #[must_use]
     pub const fn rebuilds(&self) -> u64 {
         self.rebuilds
@@ -101,6 +105,8 @@ impl Store {
     /// after a successful commit.
     pub(super) fn recover(&mut self) -> Result<(), StoreError> {
         self.has_diverged |= self.ownership.resolve()?;
+        let findings = &self.tables.findings;
+        self.has_diverged |= findings.has_damaged_rows.swap(false, Ordering::Relaxed);
         if self.has_diverged {
             return self.rebuild();
         }
@@ -138,29 +144,47 @@ impl Store {
         Ok(())
     }
 
-    /// Builds the index and the totals from the entries. Readers use the old index meanwhile.
+    /// Builds the index and the totals from the entries, after mending damaged rows. Readers use the
+    /// old index meanwhile.
     pub(super) fn load(&mut self) -> Result<(), StoreError> {
-        let mut index = Index::default();
-        let mut totals = Totals::default();
-        totals.set_time(self.totals.now());
-
-        for (number, item) in self
-            .tables
-            .entries_in(&Scan::all(0), usize::MAX)
-            .enumerate()
-        {
-            let (slot, entry) = item?;
-            index.replace(&slot, None, Some(entry));
-            totals.replace(None, Some(entry));
-            if number.is_multiple_of(MAX_PAGE_RECORDS) {
-                self.ownership.heartbeat()?;
-            }
+        let (mut index, mut totals, audit) = self.read_entries()?;
+        if self.needs_mending(&audit)? {
+            self.mend(&audit)?;
+            (index, totals, _) = self.read_entries()?;
         }
+
+        let lost = self.tables.backend.take_lost_bodies();
+        let lost = lost.iter().filter_map(|key| slot_from_bytes(key).ok());
+        let findings = &self.tables.findings;
+        findings
+            .suspects
+            .lock()
+            .extend(lost.filter(|slot| !index.damaged.contains(slot)));
+        findings.has_damaged_rows.store(false, Ordering::Relaxed);
 
         index.set_clock(self.shared.index_mut().clock());
         // Swap instead of assigning, so that the old index is freed after the lock is released.
         std::mem::swap(&mut *self.shared.index_mut(), &mut index);
         self.totals = totals;
         Ok(())
+    }
+
+    fn read_entries(&mut self) -> Result<(Index, Totals, Audit), StoreError> {
+        let mut index = Index::default();
+        let mut totals = Totals::default();
+        totals.set_time(self.totals.now());
+        let mut audit = Audit::default();
+
+        let rows = self.tables.pairs(Table::Entries, all_keys(), usize::MAX);
+        for (number, row) in rows.enumerate() {
+            if let Some((slot, entry)) = audit.add(row?) {
+                index.replace(&slot, None, Some(entry));
+                totals.replace(None, Some(entry));
+            }
+            if number.is_multiple_of(MAX_PAGE_RECORDS) {
+                self.ownership.heartbeat()?;
+            }
+        }
+        Ok((index, totals, audit))
     }
 }

@@ -38,7 +38,7 @@ const KEY: &[u8] = b"scrub";
 pub struct Scrubbed {
     /// Bytes of the records that were read.
     pub bytes: u64,
-    /// The slots of damaged records: remove them with [`Store::remove_damaged`].
+    /// The slots of the records that this call has [flagged](Store::check_damage) as damaged.
     pub damaged: Vec<Slot>,
 }
 
@@ -56,26 +56,19 @@ pub(super) struct Scrub {
     /// When the next record is due, unless the store no longer has `paused_bytes`.
     due: Duration,
     paused_bytes: u64,
-    /// Records whose bodies the backend has missed. They are checked immediately.
-    lost: Vec<Slot>,
 }
 
 impl Scrub {
     /// Reads the saved position, `seconds:8 slot:65` or `seconds:8`. A damaged position starts the
     /// scrub anew.
     pub(super) fn load(tables: &Tables) -> Result<Self, StoreError> {
-        let saved = match tables.0.get(Table::Meta, &[KEY]) {
+        let saved = match tables.backend.get(Table::Meta, &[KEY]) {
             Err(StoreError::Corrupt { .. }) => None,
             saved => saved?.pop().flatten(),
         };
         let mut bytes = saved.unwrap_or_default();
         let done_until = bytes.try_get_u64().ok().map(Duration::from_secs);
-        let lost = tables.0.take_lost_bodies();
         Ok(Self {
-            lost: lost
-                .iter()
-                .filter_map(|key| slot_from_bytes(key).ok())
-                .collect(),
             after: slot_from_bytes(&bytes).ok(),
             done_until,
             saved: done_until,
@@ -87,35 +80,34 @@ impl Scrub {
 impl Store {
     /// Checks the next records against their hashes, at a pace set by the store's
     /// [time](Self::set_time). Call it when it is [due](Self::next_scrub), but no more than about
-    /// once a second. Each call reads up to 256 records or [`MAX_PAGE_BYTES`].
+    /// once a second. Each call reads up to 256 records or [`MAX_PAGE_BYTES`], and ends with
+    /// [`check_damage`](Self::check_damage).
     ///
     /// # Errors
     /// Errors of the backend. The next call continues after the record that has failed.
     pub fn scrub(&mut self) -> Result<Scrubbed, StoreError> {
-        let now = Duration::from_secs(self.totals.now().as_secs());
-        let mut scrubbed = Scrubbed::default();
+        self.recover()?;
+        let bytes = self.read_due_records()?;
+        let damaged = self.check_damage()?;
+        Ok(Scrubbed { bytes, damaged })
+    }
 
-        // Records whose bodies the backend has reported missing are checked first, without pacing.
-        while scrubbed.damaged.len() < MAX_STEP_RECORDS
-            && let Some(slot) = self.scrub.lost.pop()
-        {
-            if let Some(entry) = self.tables.entry(&slot)?
-                && self.tables.record(&slot, &entry)?.is_none()
-            {
-                scrubbed.damaged.push(slot);
-            }
-        }
+    /// Reads the records whose time has come, and returns their bytes.
+    fn read_due_records(&mut self) -> Result<u64, StoreError> {
+        let now = Duration::from_secs(self.totals.now().as_secs());
 
         // A pause that ends more than `MAX_PAUSE` from now is ignored: the clock has gone back.
         let is_paused = now < self.scrub.pause_until && self.scrub.pause_until <= now + MAX_PAUSE;
-        if is_paused || !scrubbed.damaged.is_empty() || self.stored_bytes() == 0 {
-            return Ok(scrubbed);
+        if is_paused || self.stored_bytes() == 0 {
+            return Ok(0);
         }
 
         // Each record uses up a part of `SCRUB_PERIOD` in proportion to its size, and `done_until`
         // is the time used up so far. Cap it at `now`, in case it was saved while the clock was
         // ahead.
         let mut done_until = self.scrub.done_until.map_or(now, |time| time.min(now));
+        let mut bytes = 0;
+        let mut first_damaged = None;
         for _ in 0..MAX_STEP_RECORDS {
             let Some((slot, entry)) = self.next_to_scrub()? else {
                 break;
@@ -132,29 +124,29 @@ impl Store {
 
             // Advance before reading, so that a read error cannot stall the scrub at this record.
             self.scrub.after = Some(slot);
-            match self.tables.record(&slot, &entry)? {
-                Some(_) => done_until = due.max(now.saturating_sub(MAX_BACKLOG)),
-                // The scrub has wrapped around to the first damaged record that this call found.
-                None if scrubbed.damaged.first() == Some(&slot) => break,
-                // A damaged record does not advance `done_until`, so that widespread damage is
-                // found quickly.
-                None => scrubbed.damaged.push(slot),
+            // New damage does not advance `done_until`, so that widespread damage is found quickly.
+            if entry.is_damaged || self.tables.record(&slot, &entry)?.is_some() {
+                done_until = due.max(now.saturating_sub(MAX_BACKLOG));
+            } else if first_damaged == Some(slot) {
+                // The scrub has wrapped around.
+                break;
+            } else {
+                first_damaged.get_or_insert(slot);
             }
 
             self.scrub.done_until = Some(done_until);
-            scrubbed.bytes += entry.length;
-            if scrubbed.bytes >= MAX_PAGE_BYTES as u64 {
+            bytes += entry.length;
+            if bytes >= MAX_PAGE_BYTES as u64 {
                 break;
             }
         }
         self.scrub.done_until = Some(done_until);
 
-        // Save the position only if no damage was found. Removing damaged records is more urgent,
-        // and if the save failed, the caller would never get their slots.
-        if scrubbed.damaged.is_empty() {
+        // The position must not pass damage that is not flagged yet, or a restart would skip it.
+        if first_damaged.is_none() {
             self.save_scrub(done_until)?;
         }
-        Ok(scrubbed)
+        Ok(bytes)
     }
 
     /// When [`scrub`](Self::scrub) has work, which may be in the past. `None` for an empty store.
@@ -162,20 +154,13 @@ impl Store {
     #[must_use]
     pub fn next_scrub(&self) -> Option<UnixTime> {
         let due = match self.stored_bytes() {
-            _ if !self.scrub.lost.is_empty() => Duration::ZERO,
             0 => return None,
             bytes if bytes == self.scrub.paused_bytes => self.scrub.due,
             _ => self.scrub.pause_until,
         };
         let rounded_up = due.as_secs() + u64::from(due.subsec_nanos() > 0);
-        Some(UnixTime::from_secs(rounded_up))
-    }
-
-    /// The records whose bodies were missing when the store was opened, and that
-    /// [`scrub`](Self::scrub) has not reported yet.
-    #[must_use]
-    pub const fn lost_records(&self) -> usize {
-        self.scrub.lost.len()
+        let due = UnixTime::from_secs(rounded_up);
+        Some(self.next_damage_check().map_or(due, |check| check.min(due)))
     }
 
     /// The slot after the position, or the first slot of the store.

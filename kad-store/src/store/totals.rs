@@ -9,7 +9,7 @@ use kad_core::{Duration, UnixTime};
 use crate::{Entry, Usage};
 
 /// Running totals of a store as of `now`. They take about 70 bytes of memory per distinct expiry
-/// time.
+/// time, and 30 per distinct due time.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     now: UnixTime,
@@ -20,6 +20,8 @@ pub(super) struct Totals {
     /// The counted bytes of all records. An expired record stays in the quota of its subnet,
     /// or one subnet could fill the store with records that wait for their deletion.
     quotas: Quotas,
+    /// The number of leased records by the time at which they are due.
+    leases_by_due: BTreeMap<UnixTime, u64>,
 }
 
 /// Whether an amount is added or subtracted.
@@ -83,6 +85,12 @@ impl Totals {
         Some(*expiry)
     }
 
+    /// The earliest due time of a leased record.
+    pub(super) fn first_due(&self) -> Option<UnixTime> {
+        let (due, _) = self.leases_by_due.first_key_value()?;
+        Some(*due)
+    }
+
     /// Counts a record in place of another record.
     pub(super) fn replace(&mut self, before: Option<Entry>, after: Option<Entry>) {
         before
@@ -123,6 +131,13 @@ impl Totals {
         }
         if !entry.has_expired(self.now) {
             sign.apply_to_usage(&mut self.usage, amount);
+        }
+        if entry.is_leased() {
+            let leases = self.leases_by_due.entry(entry.due).or_default();
+            sign.apply(leases, 1);
+            if *leases == 0 {
+                self.leases_by_due.remove(&entry.due);
+            }
         }
         if !entry.is_permanent() {
             let sum = self.by_expiry.entry(entry.expiry).or_default();

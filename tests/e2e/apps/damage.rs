@@ -99,10 +99,16 @@ async fn until_held(client: &AppNode, node: &AppNode, key: Key) {
     .await;
 }
 
-/// Polls until a node has discarded the given number of damaged records.
-async fn until_discarded(node: &AppNode, records: u64) {
-    eventually("the node discards the record", async || {
-        node.diagnostics().stats().await.unwrap().storage.discarded >= records
+/// Polls until a node has found the given number of damaged records.
+async fn until_found_damaged(node: &AppNode, records: u64) {
+    eventually("the node finds the damage", async || {
+        node.diagnostics()
+            .stats()
+            .await
+            .unwrap()
+            .storage
+            .damage_found
+            >= records
     })
     .await;
 }
@@ -152,9 +158,9 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
         !holds(&reader, &last, key).await,
         "the record is not served"
     );
-    until_discarded(&last, 1).await;
+    until_found_damaged(&last, 1).await;
     let storage = last.diagnostics().stats().await.unwrap().storage;
-    assert_eq!((storage.records, storage.failures), (0, 0), "{storage:?}");
+    assert_eq!((storage.damaged, storage.failures), (1, 0), "{storage:?}");
     last.shutdown().await.unwrap();
 
     let last = node(&network, 4, open(), SHORT_INTERVAL).await;
@@ -168,7 +174,7 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
 }
 
 #[test]
-fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
+fn a_record_damaged_while_the_node_runs_is_fetched_again_when_requested() {
     testing::run(2, async |network| {
         let nodes = network.start_apps(3, with_apps(with_k(K))).await.unwrap();
         let backend = Arc::new(MemoryBackend::default());
@@ -182,7 +188,7 @@ fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
             !holds(&nodes[0], &last, key).await,
             "the record is not served"
         );
-        until_discarded(&last, 1).await;
+        until_found_damaged(&last, 1).await;
         network.sleep(2 * HOUR).await;
         assert!(holds(&nodes[0], &last, key).await, "repair restores it");
     });
@@ -210,7 +216,7 @@ async fn the_scrub_finds_a_damaged_chunk_that_is_never_requested_and_repair_rest
     drop(store);
 
     let last = node(&network, 4, open(), SHORT_INTERVAL).await;
-    until_discarded(&last, 1).await;
+    until_found_damaged(&last, 1).await;
     assert!(
         last.diagnostics()
             .stats()

@@ -174,7 +174,7 @@ fn a_full_cluster_accepts_deletions_and_one_call_drops_the_old_tombstones_of_all
         nodes[1].put("ended", "value").ttl(MINUTE).await.unwrap();
         pass(&network, 2 * DAY).await;
         nodes[1].delete("new").wait_for_all().await.unwrap();
-        let tombstone = 313 + 3;
+        let tombstone = 321 + 3;
         assert_eq!(storage(&nodes[2]).await.tombstone_bytes, 2 * tombstone);
 
         network.disconnect(&nodes[2]);

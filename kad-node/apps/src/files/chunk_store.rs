@@ -203,7 +203,7 @@ impl ChunkStore for AppNode {
             .internals()
             .read_store(move |reader| reader.entry(&Slot::new(key, Kind::Immutable)));
         match entry.await {
-            Ok(entry) => entry.is_some_and(|entry| entry.lease_ttl.is_some()),
+            Ok(entry) => entry.is_some_and(|entry| entry.lease_ttl.is_some() && !entry.is_damaged),
             Err(error) => {
                 tracing::error!(%key, error = %ErrorChain(&error), "the store could not be read");
                 false

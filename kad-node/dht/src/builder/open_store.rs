@@ -187,6 +187,8 @@ impl Builder {
             }
         };
         store.set_rules(rules.clone());
+        let signers = self.signers.iter().map(|signer| signer.node_id());
+        store.set_authors(signers.chain(identity.node));
         if let Some(put_rule) = self.put_rule.0 {
             store = store.with_put_rule(put_rule);
         }

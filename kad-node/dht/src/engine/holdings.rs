@@ -162,7 +162,7 @@ impl HoldingsServer {
             }
         };
         if by_key.contains(&Holding::Damaged) {
-            // The caller's next request must find the damaged values removed.
+            // The caller's next request must find the damaged values missing.
             self.storage.enqueue(|_| Ok(())).await.await.ok()?;
         }
         let has_space = self.storage.stats().free_bytes >= MAX_RECORD as u64;
@@ -178,7 +178,8 @@ impl HoldingsServer {
         let slot = Slot::new(key, Kind::Immutable);
         if check == Check::Undeleted {
             let entry = self.reader.entry(&slot)?;
-            return Ok(entry.map_or(Holding::Missing, |_| Holding::Held));
+            let intact = entry.filter(|entry| !entry.is_damaged);
+            return Ok(intact.map_or(Holding::Missing, |_| Holding::Held));
         }
         if !self.reader.has_value(key.to_limbs()[0]) {
             return Ok(Holding::Missing);
@@ -190,8 +191,7 @@ impl HoldingsServer {
             Ok(Some(_)) => Ok(Holding::Held),
             Ok(None) => Ok(Holding::Missing),
             Err(StoreError::Corrupt { .. }) => {
-                tracing::error!(%key, "a stored record is damaged, and is fetched again; check the disk");
-                self.storage.discard(slot);
+                self.storage.check_damage();
                 Ok(Holding::Damaged)
             }
             Err(error) => Err(error),

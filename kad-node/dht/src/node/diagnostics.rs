@@ -1,6 +1,7 @@
 //! The state and the counters of a node, and probes of its network.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use kad_core::outcome::{self, Holder, QueryStats};
 use kad_core::protocol::Space;
@@ -37,10 +38,13 @@ impl Diagnostics<'_> {
     /// [`NodeError::Stopped`].
     pub async fn stats(self) -> Result<NodeStats, NodeError> {
         let core = self.node.inner.engine.inspect(Kademlia::stats).await?;
+        let storage = self.node.inner.storage.stats();
+        let overdue = storage.first_due.map(|due| self.node.now().secs_since(due));
         Ok(NodeStats {
             core,
             transport: self.node.inner.transport.stats(),
-            storage: self.node.inner.storage.stats(),
+            storage,
+            republish_delay: Duration::from_secs(overdue.unwrap_or(0)),
             repair_bytes: self.node.inner.repair_bytes.load(Ordering::Relaxed),
         })
     }

@@ -60,6 +60,9 @@ pub enum HealthProblem {
     NotJoined(JoinError),
     /// The node is [leaving](crate::cluster::Cluster::leave).
     Leaving,
+    /// This number of records is damaged in this node's store, and not restored yet. If no node has
+    /// them, write them again or [drop](super::LocalStore::drop_damaged) them.
+    Damaged(u64),
     /// This number of records is at no other node.
     OneReplica(u64),
     /// This number of further records has fewer replicas than it should.
@@ -174,6 +177,10 @@ impl fmt::Display for HealthProblem {
             Self::NotJoined(error) => write!(f, "the node has no peers: {error}"),
             Self::Application(problem) => problem.fmt(f),
             Self::Leaving => f.write_str("the node is leaving"),
+            Self::Damaged(1) => f.write_str("1 record is damaged on this node's disk"),
+            Self::Damaged(records) => {
+                write!(f, "{records} records are damaged on this node's disk")
+            }
             Self::OneReplica(1) => f.write_str("1 record has no replica on another node"),
             Self::OneReplica(records) => {
                 write!(f, "{records} records have no replica on another node")
@@ -258,9 +265,6 @@ impl Diagnostics<'_> {
         // Subscribe before comparing, to notice if the validator postpones a record meanwhile.
         let postponed = self.node.inner.policy.postponed();
 
-        // Records whose bodies were lost still look present in a comparison, so count them
-        // separately.
-        let lost = self.node.inner.storage.stats().lost;
         let (census, is_complete) = self.compare().await?;
         let (stats, unreachable, absent, is_leaving) = self
             .node
@@ -286,7 +290,7 @@ impl Diagnostics<'_> {
         // A full node has nothing left to fetch, because the next closest nodes take its place.
         // That does not apply to a node that only refuses records because a peer is over quota.
         let is_full = is_complete && storage.free_bytes_for_repair < MAX_RECORD as u64;
-        let left_to_fetch = lost + if is_full { 0 } else { stats.left_to_fetch };
+        let left_to_fetch = if is_full { 0 } else { stats.left_to_fetch };
 
         let store_fails =
             |error: Arc<StoreError>| HealthProblem::StoreFails(ErrorChain(&error).to_string());
@@ -303,6 +307,8 @@ impl Diagnostics<'_> {
 
         let unless_zero =
             |count: u64, problem: fn(u64) -> HealthProblem| (count > 0).then(|| problem(count));
+        let damaged = self.node.inner.reader.count_damaged() as u64;
+        problems.extend(unless_zero(damaged, HealthProblem::Damaged));
         problems.extend(unless_zero(census.only_here, HealthProblem::OneReplica));
         problems.extend(unless_zero(
             census.under_replicated - census.only_here,

@@ -431,7 +431,11 @@ fn values_by_expiry(
     while keys < MAX_EXTENDED_KEYS {
         let (entries, next) = reader.entries(&scan)?;
         for (slot, entry) in entries {
-            if slot.kind == Kind::Immutable && entry.expiry > soon && !entry.is_unlisted {
+            if slot.kind == Kind::Immutable
+                && entry.expiry > soon
+                && !entry.is_unlisted
+                && !entry.is_damaged
+            {
                 let expiry = UnixTime::from_secs(
                     entry
                         .expiry

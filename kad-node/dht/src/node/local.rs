@@ -51,7 +51,7 @@ type StoredRecord = (Record, bool);
 /// The records and the leases on one node, as returned by [`Node::local_store`].
 #[derive(Debug, Clone, Copy)]
 pub struct LocalStore<'a> {
-    node: &'a Node,
+    pub(super) node: &'a Node,
 }
 
 impl Node {
@@ -280,7 +280,7 @@ fn read_page(
         }
         let stored = match reader.get(&slot) {
             Ok(Some(stored)) => stored,
-            // Leave damaged records to the scrub.
+            // The read has reported the damage.
             Ok(None) | Err(StoreError::Corrupt { .. }) => continue,
             Err(error) => return Err(error),
         };

@@ -53,14 +53,15 @@ pub struct StorageStats {
     /// Whether the store refuses records at the moment, because its disk or database is full, fails
     /// or hangs.
     pub is_failing: bool,
-    /// How often the index was rebuilt, because the database had lost commits or applied a commit
-    /// late.
+    /// How often the index was rebuilt, because the database had lost commits or rows, or applied
+    /// a commit late.
     pub rebuilds: u64,
-    /// Damaged records that were removed, so that the next comparison with other holders restores
-    /// them.
-    pub discarded: u64,
-    /// Records whose bodies were missing at the start, and that are not removed yet.
-    pub lost: u64,
+    /// Records that were found damaged since the start.
+    pub damage_found: u64,
+    /// Records that are damaged now. The node fetches them from other holders.
+    pub damaged: u64,
+    /// The earliest time at which a leased record is due to be republished, which may be in the past.
+    pub first_due: Option<UnixTime>,
     /// Bytes of the records that the scrub has checked for damage.
     pub scrubbed_bytes: u64,
     /// Records refused because the store had reached its limit.
@@ -82,6 +83,8 @@ pub(super) struct Health {
     pub(super) recoveries: watch::Sender<()>,
     /// The sender of [`Storage::row_changes`](super::Storage::row_changes).
     pub(super) row_changes: watch::Sender<()>,
+    /// Notified when the store has flagged records as damaged.
+    pub(super) damage: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -104,6 +107,7 @@ impl Health {
             calls,
             recoveries: watch::Sender::default(),
             row_changes: watch::Sender::default(),
+            damage: watch::Sender::default(),
         }
     }
 

@@ -45,7 +45,7 @@ pub trait StoreHooks: Send + Sync + 'static {
     /// The preceding changes are durable, or were rolled back.
     fn on_flushed(&self) {}
 
-    /// The store has dropped a damaged or denied record.
+    /// The store has found a record damaged, or has dropped it.
     fn on_lost(&self, meta: &mut Meta<'_>, slot: &Slot) -> Result<(), StoreError> {
         Ok(())
     }

@@ -332,7 +332,7 @@ async fn a_check_that_finds_damage_marks_the_store_as_failing_and_is_repeated_af
     let backend = Arc::default();
     let store = Store::open(Observed { backend, before }, Limits::default()).unwrap();
     let storage = start(store, policy(), Arc::default());
-    storage.on_read_error(&Arc::new(damage()));
+    storage.on_read_error(&Arc::new(StoreError::BatchFull));
 
     // The checks are after 0, 2, 6, 14 and 24 seconds.
     tokio::time::sleep(Duration::from_secs(10)).await;

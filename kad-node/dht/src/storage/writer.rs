@@ -12,6 +12,7 @@
 //! Applications keep their own metadata in the store as *rows*, which their hooks update in the
 //! same commit as the records.
 
+mod damage;
 mod upkeep;
 
 use std::collections::BTreeSet;
@@ -28,7 +29,7 @@ use kad_store::{Prefetch, Put, Reader, Store, StoreError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use self::upkeep::{FIRST_RETRY_DELAY, MAINTENANCE_INTERVAL};
+use self::upkeep::MAINTENANCE_INTERVAL;
 use super::change_log::ChangeLog;
 use super::health::Health;
 use super::policy::Policy;
@@ -49,11 +50,6 @@ const MAX_BATCH: usize = 256;
 /// write.
 const SCHEDULE_DELAY: Duration = Duration::from_millis(10);
 
-/// How many damaged records the writer remembers as impossible to remove, and skips until a
-/// restart. At this limit, the disk is assumed to be failing, and no more damaged records are
-/// removed.
-const MAX_UNDELETABLE: usize = 1024;
-
 /// A message to the writer.
 pub(super) enum Write {
     /// An ordinary change. The callback receives its result after the next flush, and the
@@ -69,8 +65,8 @@ pub(super) enum Write {
     Space(Source, Callback),
     /// Ask for the subnets with the most counted bytes.
     LargestSenders(oneshot::Sender<TopSubnets>),
-    /// Remove a damaged record.
-    Discard(Slot),
+    /// Flag the records that reads have found damaged.
+    CheckDamage,
     /// Check whether the store works, after a failed read.
     Check,
 }
@@ -113,7 +109,6 @@ pub(super) struct Writer {
     /// the store flushes after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS) slots.
     unflushed: BTreeSet<Slot>,
     pub(super) change_log: watch::Sender<ChangeLog>,
-    undeletable: BTreeSet<Slot>,
     /// Writes that are answered after the next flush.
     replies: Vec<(Callback, StoreReply)>,
     /// When a failed store is checked again, and the delay before that check. `None` while the
@@ -138,7 +133,6 @@ impl Writer {
             unflushed: BTreeSet::new(),
             change_log: watch::Sender::new(ChangeLog::new(&parts.environment)),
             environment: parts.environment,
-            undeletable: BTreeSet::new(),
             replies: Vec::new(),
             retry: None,
             next_heartbeat: Instant::now(),
@@ -147,7 +141,6 @@ impl Writer {
 
         writer.begin_batch();
         writer.update_stats();
-        writer.count_lost();
         writer
     }
 
@@ -225,11 +218,14 @@ impl Writer {
 
         // Called for its side effect: it checks a failed store again if a retry is due.
         self.works();
+        self.check_damage();
         self.maintain();
         self.next_upkeep()
     }
 
-    fn release(self: Box<Self>) {
+    fn release(mut self: Box<Self>) {
+        // The next start must not forget damage that a read has just found.
+        self.check_damage();
         if let Err(error) = self.store.release() {
             tracing::warn!(error = %ErrorChain(&error), "the store could not be released, so the next start waits for its takeover");
         }
@@ -260,16 +256,11 @@ impl Writer {
                     };
                     done(StoreReply::Space(space));
                 }
-                Write::Discard(slot) => {
-                    // Flush first, so that a failed removal does not fail the earlier writes too.
+                Write::CheckDamage => {
                     self.flush();
-                    self.discard(slot);
+                    self.check_damage();
                 }
-                Write::Check => {
-                    self.retry
-                        .get_or_insert_with(|| (Instant::now(), FIRST_RETRY_DELAY));
-                    self.works();
-                }
+                Write::Check => self.check(),
             }
         }
 
@@ -534,40 +525,6 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes a damaged record. If this fails, it is not tried again.
-    fn discard(&mut self, slot: Slot) {
-        if self.undeletable.contains(&slot)
-            || self.undeletable.len() >= MAX_UNDELETABLE
-            || !self.works()
-        {
-            return;
-        }
-
-        // Ignore an error here, because the record's metadata may be damaged too. If the whole
-        // store is failing, `remove_damaged` reports it.
-        let was_leased = self.store.is_leased(&slot).unwrap_or(false);
-        let discarded = self.store.remove_damaged(&slot);
-        let discarded = discarded.and_then(|discarded| {
-            if discarded {
-                self.on_lost(&slot, was_leased)?;
-            }
-            self.store.flush().map(|()| discarded)
-        });
-        self.update_stats();
-        self.report_rows();
-
-        match discarded {
-            Ok(discarded) => self
-                .health
-                .count(|stats| stats.discarded += u64::from(discarded)),
-            Err(error) => {
-                tracing::error!(key = %slot.key, error = %ErrorChain(&error), "a damaged record could not be removed; check the disk");
-                self.health.count(|stats| stats.failures += 1);
-                self.undeletable.insert(slot);
-            }
-        }
-    }
-
     /// Flushes once for all waiting writes, and answers them. If the flush fails, none of them is
     /// acknowledged. Returns whether it succeeded.
     fn flush(&mut self) -> bool {
@@ -577,7 +534,7 @@ impl Writer {
             && self
                 .store
                 .flush()
-                .map_err(|error| self.on_error(error))
+                .map_err(|error| self.on_failure(&Arc::new(error)))
                 .is_ok();
         if !flushed {
             self.store.roll_back();
@@ -653,14 +610,16 @@ impl Writer {
             tracing::warn!(
                 before = before.records,
                 records = usage.records,
-                "the database has lost commits or applied a commit late; repair restores the \
-                 records, but recent pins may be missing"
+                "the database has lost commits or rows, or applied a commit late; repair restores \
+                 the records, but recent pins may be missing"
             );
         }
 
         self.health.count(|stats| {
             stats.disk_bytes = disk_bytes;
             stats.rebuilds = rebuilds;
+            stats.damaged = self.reader.count_damaged() as u64;
+            stats.first_due = self.store.first_due();
             stats.records = usage.records;
             stats.bytes = usage.bytes;
             stats.counted_bytes = counted_bytes;

@@ -161,6 +161,10 @@ impl Api {
             HealthProblem::CutOff => {
                 "check this machine's connection, and that its peers and bootstrap nodes are running"
             }
+            HealthProblem::Damaged(_) => {
+                "check the disk; the node fetches them from other nodes. If no node has them, write \
+                 them again, or give them up with 'kad-node admin drop-damaged'"
+            }
             HealthProblem::Alone => self.second_node_hint(),
             HealthProblem::Fetching(_)
                 if self.node.diagnostics().network_kind() == NetworkKind::Open =>

@@ -274,14 +274,11 @@ impl Driver {
     }
 }
 
-/// Handles damaged records in the store: logs them, and removes unreadable ones, so that the next
-/// comparison with other nodes fetches them again. Records that only break the network's rules
-/// stay: the clock may be wrong, or the store may come from another network.
+/// Lets the writer flag unreadable records, so that they are fetched again. Records that only break
+/// the network's rules are logged: the clock may be wrong, or the store may come from another network.
 fn on_damage(storage: Arc<Storage>) -> impl FnMut(&Slot, Damage) + Send {
-    move |slot, damage| {
-        tracing::error!(key = %slot.key, %damage, "a stored record is damaged; it is ignored");
-        if damage == Damage::Unreadable {
-            storage.discard(*slot);
-        }
+    move |slot, damage| match damage {
+        Damage::Unreadable => storage.check_damage(),
+        _ => tracing::error!(key = %slot.key, %damage, "a stored record is invalid; it is ignored"),
     }
 }

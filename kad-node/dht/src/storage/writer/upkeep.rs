@@ -13,7 +13,7 @@ use crate::storage::health::is_lasting;
 
 /// The delay until a failed store is checked; it doubles up to [`LONGEST_RETRY_DELAY`]. Writes are
 /// refused until then.
-pub(super) const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The longest delay, and so the longest time until a repaired or emptied disk is used again.
 const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -79,13 +79,16 @@ impl Writer {
         }
         let mut delay = MAINTENANCE_INTERVAL;
         if let Err(error) = self.scrub().and_then(|()| self.store.maintain()) {
-            tracing::warn!(error = %ErrorChain(&error), "the background work of the store failed; trying again in a minute");
             delay = MAINTENANCE_RETRY_DELAY;
             if matches!(
                 error,
                 StoreError::Conflict | StoreError::Fenced | StoreError::Timeout
             ) {
                 self.on_error(error);
+            } else {
+                tracing::warn!(error = %ErrorChain(&error), "the background work of the store failed; trying again in a minute");
+                // An idle node has no write that would show whether the whole store fails.
+                self.check();
             }
         }
         self.next_maintenance = Instant::now() + delay;
@@ -95,19 +98,14 @@ impl Writer {
         let scrubbed = self.store.scrub()?;
         self.health
             .count(|stats| stats.scrubbed_bytes += scrubbed.bytes);
-        for slot in scrubbed.damaged {
-            if !self.undeletable.contains(&slot) {
-                tracing::error!(key = %slot.key, "the scrub found a damaged record, which is fetched again; check the disk");
-                self.discard(slot);
-            }
-        }
-        self.count_lost();
-        Ok(())
+        self.on_damaged(&scrubbed.damaged)
     }
 
-    pub(super) fn count_lost(&self) {
-        let lost = self.store.lost_records() as u64;
-        self.health.count(|stats| stats.lost = lost);
+    /// Checks whether the store works, unless it is known to fail.
+    pub(super) fn check(&mut self) {
+        self.retry
+            .get_or_insert_with(|| (Instant::now(), FIRST_RETRY_DELAY));
+        self.works();
     }
 
     /// Whether the store works. A failed store is checked again once its delay is over.
@@ -136,7 +134,7 @@ impl Writer {
     }
 
     /// Marks the store as failing, and schedules its next check.
-    fn on_failure(&mut self, error: &Arc<StoreError>) {
+    pub(super) fn on_failure(&mut self, error: &Arc<StoreError>) {
         self.health.on_failure(error);
         let now = Instant::now();
         let delay = match self.retry {
