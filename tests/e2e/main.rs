@@ -15,5 +15,6 @@ mod command {
 }
 mod history;
 mod library;
+mod storage_faults;
 #[allow(dead_code, reason = "the target `apps` uses the rest")]
 mod support;
