@@ -25,6 +25,7 @@
 //! | [`Api::metrics_router`] | `/metrics`, `/health`, `/livez` and `/readyz` | monitoring |
 
 mod access;
+mod conditions;
 mod content;
 mod dashboard;
 mod dht;
@@ -217,6 +218,7 @@ impl Api {
         let public = routes::without_token()
             .merge(routes::probes())
             .merge(dashboard::files())
+            .route_layer(from_fn(conditions::check))
             .method_not_allowed_fallback(error::unknown_method)
             .with_state(self.clone());
         let with_token = self.finish(routes::all(self)).layer(from_fn_with_state(
@@ -272,6 +274,7 @@ impl Api {
 
     fn finish(&self, routes: Router<Self>) -> Router {
         routes
+            .route_layer(from_fn(conditions::check))
             .route_layer(from_fn_with_state(self.clone(), metrics::measure))
             .fallback(error::unknown_route)
             .method_not_allowed_fallback(error::unknown_method)

@@ -2,7 +2,6 @@
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use futures::stream::{self, StreamExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::key_value::{check_unconditional, not_found, pair_record, written_pair};
+use super::key_value::{not_found, pair_record, written_pair};
 use super::options::quorum;
 use crate::api::Api;
 use crate::api::extract::Query;
@@ -33,10 +32,8 @@ pub(super) async fn put(
     State(api): State<Api>,
     Query(query): Query<WriteQuery>,
     connection: Connection,
-    headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    check_unconditional(&headers)?;
     let mut turn = api.shared.queues.batches.turn(connection).await;
     let pairs: Vec<(Decoded, Decoded)> = read_items(body, &mut turn, MAX_BATCH_PAIRS).await?;
     let options = api.pair_options(&query).await?;

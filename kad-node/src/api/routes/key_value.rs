@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{FromRequestParts, MatchedPath, State};
 use axum::http::HeaderMap;
-use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::header::ETAG;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -77,10 +77,8 @@ pub(super) async fn put(
     State(api): State<Api>,
     KeyPath(key): KeyPath,
     Query(query): Query<WriteQuery>,
-    headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    check_unconditional(&headers)?;
     let rules = api.node.rules();
     let value = small_body(body, MAX_SIGNED_VALUE.min(rules.max_value)).await?;
     let put = api.pair_options(&query).await?;
@@ -92,21 +90,9 @@ pub(super) async fn delete(
     State(api): State<Api>,
     KeyPath(key): KeyPath,
     Query(query): Query<QuorumQuery>,
-    headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    check_unconditional(&headers)?;
     let stored = api.write_with_quorum(api.node.delete(&key), query).await?;
     Ok(respond(&api, &key, &stored))
-}
-
-/// A client must not take a write for a compare-and-swap.
-pub(super) fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
-    if headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH) {
-        let problem =
-            Problem::invalid("a write of a key-value pair takes no condition: the last write wins");
-        return Err(problem.with_hint("use a signed record at /v1/records for a compare-and-swap"));
-    }
-    Ok(())
 }
 
 fn respond(api: &Api, key: &[u8], stored: &Stored) -> Response {
