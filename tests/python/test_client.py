@@ -199,6 +199,8 @@ async def test_failed_keys_of_a_batch_raise_with_the_results_of_the_other_keys(a
         await b.get_many("valid")
     with pytest.raises(kad.InvalidRequest, match="in place of a pair"):
         await b.put_many(["ab", "cd"])
+    with pytest.raises(kad.InvalidRequest, match="in place of a pair"):
+        await b.put_many([{"key": "city", "value": "Paris"}])
 
 
 async def test_a_failed_request_of_a_batch_fails_each_of_its_keys(a, monkeypatch):

@@ -79,8 +79,9 @@ class Pairs:
             KadError: If all requests have failed as a whole, for example with a wrong token.
         """
         given = list(pairs.items() if isinstance(pairs, PairMapping) else pairs)
-        if any(isinstance(item, (str, bytes)) for item in given):
-            raise invalid("put_many got a string in place of a pair", "give a mapping, or (key, value) tuples")
+        if any(isinstance(item, (str, bytes, PairMapping)) for item in given):
+            detail = "put_many got a string or a mapping in place of a pair"
+            raise invalid(detail, "give one mapping, or (key, value) tuples")
         latest = {to_bytes(key): value for key, value in given}
 
         query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
