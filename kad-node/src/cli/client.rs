@@ -12,6 +12,7 @@ use axum::http::header::{AsHeaderName, CONNECTION, HOST, UPGRADE};
 use axum::http::{self, HeaderValue, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::client::conn::http1;
 use hyper::service::Service as _;
 use hyper_util::rt::TokioIo;
@@ -200,9 +201,15 @@ pub(crate) fn segment(bytes: impl AsRef<[u8]>) -> String {
 }
 
 pub(crate) async fn read_body(response: Response) -> Result<Bytes, Failure> {
-    axum::body::to_bytes(response.into_body(), MAX_RESPONSE)
-        .await
-        .map_err(disconnected)
+    let body = Limited::new(response.into_body(), MAX_RESPONSE);
+    match body.collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(invalid_response(format!(
+            "it has more than {} MiB",
+            MAX_RESPONSE >> 20
+        ))),
+        Err(error) => Err(disconnected(error)),
+    }
 }
 
 /// Parses a header that the response must have.
@@ -234,4 +241,28 @@ pub(crate) fn disconnected(error: impl Display) -> Failure {
     tracing::info!(%error, "the connection to the node has ended");
     Failure::new(Code::NotRunning, "the node has stopped")
         .with_hint("start it, and run the command again")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use futures::stream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_response_that_breaks_off_means_that_the_node_has_stopped() {
+        let piece = Bytes::from(vec![0; 1 << 20]);
+        let endless = Body::from_stream(stream::repeat_with(move || io::Result::Ok(piece.clone())));
+        let large = read_body(Response::new(endless)).await.unwrap_err();
+        assert_eq!(
+            large.lines()[0],
+            "error: invalid response from the node: it has more than 64 MiB"
+        );
+
+        let reset = io::Result::<Bytes>::Err(io::ErrorKind::ConnectionReset.into());
+        let broken = read_body(Response::new(Body::from_stream(stream::iter([reset])))).await;
+        assert_eq!(broken.unwrap_err().code(), Some(Code::NotRunning));
+    }
 }
