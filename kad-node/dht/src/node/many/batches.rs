@@ -9,10 +9,10 @@ use super::Item;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Sorts records by key, and starts a new batch at each region boundary and where the limits of a
-/// query are reached.
+/// query are reached. A query has one TTL, so records with different expiries share no batch.
 pub(super) fn batches(mut records: Vec<Item>, bits: u8, max_records: usize) -> Vec<Vec<Item>> {
-    records.sort_by_key(|record| record.key);
-    let region = |record: &Item| Prefix::new(record.key.to_limbs()[0], bits);
+    records.sort_by_key(|record| (record.expires, record.key));
+    let group = |record: &Item| (record.expires, Prefix::new(record.key.to_limbs()[0], bits));
 
     let mut batches: Vec<Vec<Item>> = Vec::new();
     let mut current = None;
@@ -21,14 +21,14 @@ pub(super) fn batches(mut records: Vec<Item>, bits: u8, max_records: usize) -> V
         bytes += record.bytes();
         match batches.last_mut() {
             Some(batch)
-                if current == Some(region(&record))
+                if current == Some(group(&record))
                     && batch.len() < max_records
                     && bytes <= MAX_BATCH_BYTES =>
             {
                 batch.push(record);
             }
             _ => {
-                current = Some(region(&record));
+                current = Some(group(&record));
                 bytes = record.bytes();
                 batches.push(vec![record]);
             }
@@ -52,6 +52,8 @@ mod tests {
             position: number,
             key: draft.slot().key,
             draft,
+            expires: None,
+            may_spread: false,
         }
     }
 

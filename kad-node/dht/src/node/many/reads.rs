@@ -10,7 +10,7 @@ use kad_core::{Key, Kind, Read, RecordError};
 use kad_net::quic::NodeAddress;
 use tokio::task::{JoinError, JoinSet};
 
-use super::{BatchReport, KeyOutcome, Reporter};
+use super::{BatchReport, KeyOutcome};
 use crate::NodeError;
 use crate::node::Node;
 
@@ -33,11 +33,11 @@ impl Node {
             convert,
         }: ReadKind<T>,
         quorum: Option<usize>,
-        done: impl FnMut(KeyOutcome<T>) + Send,
+        mut done: impl FnMut(KeyOutcome<T>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let window = self.inner.config.max_queries.max(1);
         let mut keys = (0..).zip(keys).fuse();
-        let mut reporter = Reporter::new(done);
+        let mut report = BatchReport::default();
 
         // Each read is a task, so a call that is not polled keeps no permits from other calls.
         let mut reads = JoinSet::new();
@@ -54,12 +54,19 @@ impl Node {
             }
 
             let Some(ended) = reads.join_next().await else {
-                return Ok(reporter.report);
+                return Ok(report);
             };
             let (position, key, found) = ended.map_err(task_error)?;
-            reporter.count_queries(1, found.as_ref().map_or(0, |(_, stats)| stats.requests));
+            report.count_queries(1, found.as_ref().map_or(0, |(_, stats)| stats.requests));
             let outcome = found.map(|(found, stats)| convert(self, found, stats));
-            reporter.add(position, key, outcome)?;
+            report.add(
+                KeyOutcome {
+                    position,
+                    key,
+                    outcome,
+                },
+                &mut done,
+            )?;
         }
     }
 }

@@ -135,7 +135,7 @@ impl Node {
 
     /// Builds the draft of a pair in a bulk write. The size is checked here, before duplicate keys
     /// are merged, so that an oversized value cannot displace an earlier, valid value.
-    fn pair_draft(&self, key: Bytes, value: Bytes) -> Result<Draft, RecordError> {
+    pub(crate) fn pair_draft(&self, key: Bytes, value: Bytes) -> Result<Draft, RecordError> {
         if value.len() > MAX_SIGNED_VALUE.min(self.rules().max_value) {
             return Err(RecordError::TooLarge);
         }

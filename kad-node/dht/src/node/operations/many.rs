@@ -31,6 +31,9 @@ type OnOutcome<'a, T> = Box<dyn FnMut(KeyOutcome<T>) + Send + 'a>;
 /// The failure of one record does not stop the write. At most 16,384 records or 32 MiB are taken
 /// from the input at a time.
 ///
+/// If peers are busy, or a key has reached its rate limit, the write waits and sends those records
+/// again. They fail once no record has been stored for 60 s.
+///
 /// # Errors
 /// The error of the first record that has failed, once all records were tried. With
 /// [`on_outcome`](Self::on_outcome), the callback gets these errors instead.
