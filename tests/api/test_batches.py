@@ -12,6 +12,12 @@ def batch(node: Node, path: str, items: list) -> dict:
     return node.request("POST", path, json.dumps(items).encode()).json()
 
 
+def failed_batch(node: Node, path: str, items: list, problem: tuple[int, str]) -> dict:
+    response = node.request("POST", path, json.dumps(items).encode())
+    assert response.problem() == problem
+    return json.loads(response.body)
+
+
 def codes(response: dict) -> list[str | None]:
     return [outcome.get("problem", {}).get("code") for outcome in response["outcomes"]]
 
@@ -20,15 +26,15 @@ def test_each_key_of_a_batch_has_the_outcome_of_a_single_request(network: Networ
     writer, reader = network.servers(2)
     binary = {"base64": "/wA="}
     pairs = [["city", "Rome"], ["", "x"], [binary, binary], ["large", "x" * 65537], ["city", "Köln"]]
-    put = batch(writer, PUT, pairs)
-    assert put["failed"] == 2
+    put = failed_batch(writer, PUT, pairs, (400, "invalid_request"))
+    assert put["failed"] == 2 and put["may_spread"]
     assert codes(put) == [None, "invalid_request", None, "too_large", None]
     first, *_, last = (outcome.get("written") for outcome in put["outcomes"])
     assert first["superseded"] and not last["superseded"] and last["republished"]
     assert last.keys() == writer.request("PUT", "/v1/kv/single", b"").json().keys()
     assert reader.request("GET", "/v1/kv/%FF%00").body == b"\xff\0"
 
-    got = batch(reader, GET, ["city", binary, "large", "k" * 1025])
+    got = failed_batch(reader, GET, ["city", binary, "large", "k" * 1025], (400, "invalid_request"))
     assert got["failed"] == 1
     assert codes(got) == [None, None, "not_found", "invalid_request"]
     city, raw, missing, _ = got["outcomes"]
@@ -44,7 +50,7 @@ def test_a_batch_takes_the_options_of_a_single_request(network: Network) -> None
     assert (outcome["written"]["replicas"], outcome["written"]["republished"]) == (3, False)
     assert node.get("/v1/leases")["leases"] == []
 
-    [outcome] = batch(node, f"{PUT}?quorum=4", [["river", "Seine"]])["outcomes"]
+    [outcome] = failed_batch(node, f"{PUT}?quorum=4", [["river", "Seine"]], (409, "network_limit"))["outcomes"]
     assert outcome["problem"]["may_spread"]
     [outcome] = batch(node, f"{GET}?quorum=4", ["city"])["outcomes"]
     assert not outcome["record"]["confirmed"]

@@ -84,9 +84,8 @@ class Batches:
 
     async def _send_batch(self, batch: Mapping[bytes, str]) -> None:
         body = f"[{','.join(batch.values())}]".encode()
-        headers = {"Content-Type": "application/json"}
         try:
-            response = await self._client.json("POST", self._route, self._query, body, headers)
+            response = await self._post(body)
         except KadError as error:
             # The node may have stored pairs before the connection broke.
             error.may_spread |= self._is_write and isinstance(error, Unavailable)
@@ -100,6 +99,16 @@ class Batches:
             problem = outcome.get("problem")
             has_failed = problem and problem["code"] != "not_found"
             self._outcomes[key] = from_problem(problem) if has_failed else outcome
+
+    async def _post(self, body: bytes) -> Any:
+        """The document with the outcomes, which is a problem if a key has failed."""
+        headers = {"Content-Type": "application/json"}
+        try:
+            return await self._client.json("POST", self._route, self._query, body, headers)
+        except KadError as error:
+            if error._problem is None or "outcomes" not in error._problem:
+                raise
+            return error._problem
 
     def results(self, keys: Iterable[str | bytes], convert: Callable[[dict[str, Any]], T]) -> dict[str | bytes, T]:
         """The converted outcome of each key. Raises `PartialBatch` if a key has failed."""

@@ -12,6 +12,7 @@ class KadError(Exception):
     """Whether a failed write of a pair, a record or an announcement was sent, so that readers may still get it."""
     reference: str | None = None
     """The reference of a stored file, if only the write of its name has failed."""
+    _problem: dict[str, Any] | None = None
 
     def __init__(self, code: str, detail: str, hint: str | None = None) -> None:
         super().__init__(code, detail, hint)
@@ -102,6 +103,7 @@ def from_problem(problem: dict[str, Any]) -> KadError:
     error.replicas = (problem.get("replicas") or {}).get("replicas")
     error.may_spread = problem.get("may_spread", False)
     error.reference = problem.get("reference")
+    error._problem = problem
     return error
 
 

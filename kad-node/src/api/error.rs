@@ -73,6 +73,29 @@ impl Problem {
         }
     }
 
+    /// The problem of a batch or an import, if any of its parts has failed. The first part with the
+    /// lowest status gives the code and the hint, so wrong input comes before a fault that may pass.
+    pub(super) fn of_parts<'a>(
+        failed: impl IntoIterator<Item = &'a Self, IntoIter: Clone>,
+        has_written: bool,
+        describe: impl FnOnce(&Self) -> String,
+    ) -> Option<Self> {
+        let mut failed = failed.into_iter();
+        let main = failed.clone().min_by_key(|problem| problem.status)?;
+        let may_spread = has_written || failed.any(|problem| problem.may_spread);
+
+        // The status 429 tells a client that nothing was written.
+        let code = match main.code {
+            Code::RateLimited if may_spread => Code::QuorumNotMet,
+            code => code,
+        };
+        Some(Self {
+            hint: main.hint.clone(),
+            may_spread,
+            ..Self::new(code, describe(main))
+        })
+    }
+
     /// The problem of a write that has failed after its record was sent.
     fn unconfirmed(reason: &NodeError, detail: String) -> Self {
         let problem = match reason {

@@ -155,8 +155,8 @@ fn operations() -> Vec<Operation> {
             .query::<PrefixQuery>().content(200, "application/x-ndjson", binary()),
         op("get /v1/pairs", "exportPairs", "Export the pairs of the cluster, or else of this node, as JSON Lines")
             .query::<PrefixQuery>().content(200, "application/x-ndjson", binary()),
-        op("post /v1/pairs", "importPairs", "Store the pairs of an export as new versions; the result lists failed lines")
-            .body().json::<Imported>(200),
+        op("post /v1/pairs", "importPairs", "Store the pairs of an export as new versions; it fails unless every unexpired line is stored")
+            .body().all_or_problem(schema::<Imported>()),
         op("delete /v1/tombstones", "dropTombstones", "Free the space of deleted pairs on all nodes of a cluster")
             .query::<TombstonesQuery>().json::<DroppedTombstones>(200),
         op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem), recovered").resumable(),
@@ -346,7 +346,17 @@ impl Operation {
                 },
             },
         });
-        self.content(200, "application/json", outcomes)
+        self.all_or_problem(outcomes)
+    }
+
+    /// Returns `result` if all parts of the request succeed, and else a problem with its members.
+    fn all_or_problem(mut self, result: Value) -> Self {
+        let partial = json!({ "allOf": [schema::<Problem>(), result] });
+        self.fields["responses"]["default"] = json!({
+            "description": "An error (RFC 9457). If parts have failed, it also has the members of the result.",
+            "content": { "application/problem+json": { "schema": { "anyOf": [partial, schema::<Problem>()] } } },
+        });
+        self.content(200, "application/json", result)
     }
 
     fn response(&mut self, status: u16) -> &mut Value {

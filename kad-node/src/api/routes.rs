@@ -5,6 +5,7 @@ mod batches;
 mod browsers;
 mod events;
 mod files;
+mod import;
 mod key_value;
 mod leases;
 mod lookups;
@@ -77,7 +78,7 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/garbage", delete(pins::collect_garbage))
         .route("/v1/kv/{*key}", get(key_value::get).put(key_value::put).delete(key_value::delete))
         .route("/v1/keys", get(pairs::list))
-        .route("/v1/pairs", get(pairs::export).post(pairs::import))
+        .route("/v1/pairs", get(pairs::export).post(import::import))
         .route("/v1/tombstones", delete(pairs::drop_tombstones))
         .route("/v1/batch/kv/put", post(batches::put))
         .route("/v1/batch/kv/get", post(batches::get))

@@ -22,7 +22,10 @@ pub(crate) enum Command {
     /// Print the token for the HTTP API on TCP
     Token(token::Args),
     /// Print the pairs of the cluster, or elsewhere of the running node, as JSON Lines
-    #[command(after_help = "Example:\n  kad-node admin export > pairs.jsonl")]
+    #[command(after_help = "\
+Examples:
+  kad-node admin export > pairs.jsonl
+  kad-node admin export --local > pairs.jsonl    # on the last surviving node of a cluster")]
     Export(pairs::PrefixArgs),
     /// Store the pairs of an export as new versions, with their remaining TTLs
     #[command(after_help = "Example:\n  kad-node admin import pairs.jsonl")]

@@ -171,8 +171,8 @@ impl Request<'_> {
         }
     }
 
-    /// Returns a successful response, or fails with the problem document of the node.
-    pub(crate) async fn send(self) -> Result<Response, Failure> {
+    /// Returns the response, whatever its status.
+    pub(crate) async fn response(self) -> Result<Response, Failure> {
         let request = self
             .head
             .uri(self.url)
@@ -183,6 +183,12 @@ impl Request<'_> {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| warn(ISOLATED));
         }
+        Ok(response)
+    }
+
+    /// Returns a successful response, or fails with the problem document of the node.
+    pub(crate) async fn send(self) -> Result<Response, Failure> {
+        let response = self.response().await?;
         if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             Ok(response)
         } else {
@@ -225,7 +231,7 @@ pub(crate) fn read_header<T>(
     value.ok_or_else(|| invalid_response("a header is missing or malformed"))
 }
 
-fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
+pub(crate) fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(json).map_err(invalid_response)
 }
 

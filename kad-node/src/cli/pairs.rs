@@ -12,12 +12,12 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufWriter};
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use crate::api::types::{
-    Code, DroppedTombstones, Imported, ListedKey, PrefixQuery, ProblemLine, SCOPE_HEADER,
-    TombstonesQuery, Ttl,
+    Code, DroppedTombstones, FailedImport, Imported, ListedKey, PrefixQuery, Problem, ProblemLine,
+    SCOPE_HEADER, TombstonesQuery, Ttl,
 };
 use crate::cli::arguments::JoinArgs;
-use crate::cli::client::{Client, invalid_response, read_header};
-use crate::cli::failure::{EXIT_FAILURE, EXIT_USAGE, Failure};
+use crate::cli::client::{Client, decode, invalid_response, read_body, read_header};
+use crate::cli::failure::{EXIT_FAILURE, Failure};
 use crate::cli::format::counted;
 use crate::cli::input::Input;
 use crate::cli::output::{
@@ -27,10 +27,16 @@ use crate::cli::parse::parse_duration;
 use crate::cli::session::Session;
 use crate::cli::untrusted::Untrusted;
 
+/// The failed lines of an import that are printed without `--json`.
+const MAX_PRINTED_LINES: usize = 10;
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct PrefixArgs {
     /// Only keys that begin with this text
     prefix: Option<String>,
+    /// Read only the store of the running node: needs no peer, and is unconfirmed
+    #[arg(long)]
+    local: bool,
     #[command(flatten)]
     join: JoinArgs,
 }
@@ -65,14 +71,14 @@ pub(crate) async fn list(args: PrefixArgs) -> CommandResult {
     };
     let session = Session::open(&args.join).await?;
     session
-        .run(async |client| print_lines(client, "/v1/keys", args.prefix, show).await)
+        .run(async |client| print_lines(client, "/v1/keys", &args, show).await)
         .await
 }
 
 pub(crate) async fn export(args: PrefixArgs) -> CommandResult {
     let session = Session::open(&args.join).await?;
     session
-        .run(async |client| print_lines(client, "/v1/pairs", args.prefix, Ok).await)
+        .run(async |client| print_lines(client, "/v1/pairs", &args, Ok).await)
         .await
 }
 
@@ -80,15 +86,20 @@ pub(crate) async fn export(args: PrefixArgs) -> CommandResult {
 async fn print_lines(
     client: &Client,
     path: &str,
-    prefix: Option<String>,
+    args: &PrefixArgs,
     show: impl Fn(String) -> Result<String, Failure>,
 ) -> CommandResult {
     let query = PrefixQuery {
-        prefix: prefix.unwrap_or_default(),
+        prefix: args.prefix.clone().unwrap_or_default(),
+        local: args.local,
     };
     let response = client.get(path).query(&query).send().await?;
     let covers_cluster = read_header(&response, SCOPE_HEADER, |scope| Some(scope == "cluster"))?;
-    if !covers_cluster {
+    if args.local {
+        warn(
+            "the output is unconfirmed: it has only this node's store, which may lack pairs, newer values and deletions",
+        );
+    } else if !covers_cluster {
         warn(
             "this is not a cluster, so the output has only the pairs on this node, and a pair that another node republishes expires with its current lease",
         );
@@ -135,12 +146,17 @@ pub(crate) async fn import(args: ImportArgs) -> CommandResult {
     });
     let result = session
         .run(async |client| {
-            let imported = client
-                .post("/v1/pairs")
-                .body(Body::from_stream(pieces))
-                .json()
-                .await?;
-            Ok(describe_import(&imported, client.is_temporary()))
+            let request = client.post("/v1/pairs").body(Body::from_stream(pieces));
+            let response = request.response().await?;
+            let is_complete = response.status().is_success();
+            let body = read_body(response).await?;
+            if is_complete {
+                return Ok(describe_import(&decode(&body)?, client.is_temporary()));
+            }
+            match decode(&body) {
+                Ok(failed) => Ok(describe_failed_import(&failed, client.is_temporary())),
+                Err(_) => Err(decode::<Problem>(&body)?.into()),
+            }
         })
         .await;
 
@@ -151,55 +167,57 @@ pub(crate) async fn import(args: ImportArgs) -> CommandResult {
 }
 
 fn describe_import(imported: &Imported, is_temporary: bool) -> Output {
+    if imported.stored == 0 {
+        warn("the input has no pairs; a failed export can leave such a file");
+    }
+
+    let output = Output::new(imported, summary(imported));
+    if warn_of_lost_leases(imported, is_temporary) {
+        return output.with_status(EXIT_FAILURE);
+    }
+    output
+}
+
+fn describe_failed_import(failed: &FailedImport, is_temporary: bool) -> Output {
+    let FailedImport { problem, imported } = failed;
+    warn_of_lost_leases(imported, is_temporary);
+
+    // The problem itself names a single failed line.
+    if imported.failures > 1 && !is_json() {
+        for failed in imported.failed.iter().take(MAX_PRINTED_LINES) {
+            eprint_line(&format!("error: line {}: {}", failed.line, failed.problem));
+        }
+    }
+    let failure = Failure::from(problem.clone());
+    for line in failure.lines() {
+        eprint_line(&line);
+    }
+    Output::new(failed, summary(imported)).with_status(failure.status)
+}
+
+fn summary(imported: &Imported) -> String {
     let mut text = format!("imported {}", counted(imported.stored, "pair"));
     let details = [
         (imported.expiring, "with a TTL"),
         (imported.leased, "leased by this node"),
         (imported.expired, "skipped as expired"),
-        (imported.failed.len() as u64, "failed"),
+        (imported.failures, "failed"),
     ];
     for (count, what) in details.into_iter().filter(|(count, _)| *count > 0) {
         text += &format!("; {count} {what}");
     }
+    text
+}
 
-    if !is_json() {
-        for failed in &imported.failed {
-            eprint_line(&format!("error: line {}: {}", failed.line, failed.problem));
-        }
-        if imported.stopped {
-            eprint_line(&format!(
-                "error: too many lines have failed; nothing after line {} was imported",
-                imported.lines
-            ));
-        }
-        if let Some(hint) = imported
-            .failed
-            .iter()
-            .find_map(|failed| failed.problem.hint.as_ref())
-        {
-            eprint_line(&format!("hint: {hint}"));
-        }
-    }
-
+/// Warns if the leases of an import end with this command, and returns whether they do.
+fn warn_of_lost_leases(imported: &Imported, is_temporary: bool) -> bool {
     let loses_leases = is_temporary && imported.leased > 0;
     if loses_leases {
         warn(
             "the holders refuse permanent pairs, and no node republishes them; import them through a running node",
         );
     }
-
-    let is_input_invalid = imported
-        .failed
-        .iter()
-        .any(|failed| failed.problem.code == Code::InvalidRequest);
-    let status = if is_input_invalid {
-        EXIT_USAGE
-    } else if loses_leases || !imported.failed.is_empty() {
-        EXIT_FAILURE
-    } else {
-        0
-    };
-    Output::new(imported, text).with_status(status)
+    loses_leases
 }
 
 pub(crate) async fn drop_tombstones(args: TombstonesArgs) -> CommandResult {

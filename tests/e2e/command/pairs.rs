@@ -30,9 +30,11 @@ fn the_pairs_of_a_cluster_are_listed_and_moved_to_another_network() {
     );
     assert_eq!(imported.status.code(), Some(2), "{imported:?}");
     assert_eq!(
-        imported.stderr,
-        "error: line 3: invalid pair: the line is not JSON\n"
+        imported.stderr.lines().next(),
+        Some("error: line 3: invalid pair: the line is not one JSON object")
     );
+    let empty = private.run(&["admin", "import", "-"]);
+    assert!(empty.status.success() && empty.stderr.contains("the input has no pairs"));
     assert_eq!(private.run(&["get", "city/fr"]).bytes(), b"Paris");
     assert!(
         private

@@ -7,6 +7,7 @@ use kad_node::{
     topic_key,
 };
 
+use super::listing::incomplete;
 use super::permanence::cluster;
 use super::quorums::start;
 use crate::support::{DAY, HOUR, MINUTE, pass, repair, value_of};
@@ -269,7 +270,7 @@ fn a_clock_that_has_just_jumped_ahead_ends_no_pair_and_drops_no_tombstone() {
             r#"{{"key":"key","value":"value","expires":{}}}"#,
             expires.as_secs()
         );
-        let mut imported = nodes[1].pairs().import(line.as_bytes()).await.unwrap();
+        let mut imported = incomplete(&nodes[1], line).await;
         assert_eq!(imported.expired, 0);
         assert_names_clock::<()>(Err(imported.failed.remove(0).error));
     });

@@ -1,19 +1,27 @@
 //! Listing, export and import of all pairs.
 
 use futures::TryStreamExt as _;
-use kad_node::pairs::{MAX_FAILED_LINES, PairsError, Scope};
+use kad_node::pairs::{ImportError, Imported, PairsError, Scope};
 use kad_node::{Builder, ModePolicy, NetworkKind, Node, UnixTime, testing};
 
 use super::permanence::cluster;
 use super::quorums::start;
 use crate::support::{DAY, HOUR, MINUTE, value_of, with_k};
 
-async fn export(node: &Node, prefix: &str) -> Result<Vec<String>, PairsError> {
+pub(super) async fn export(node: &Node, prefix: &str) -> Result<Vec<String>, PairsError> {
     let lines = node.pairs().export(prefix).await?;
     lines
         .map_ok(|line| String::from_utf8(line.to_vec()).unwrap())
         .try_collect()
         .await
+}
+
+/// The report of an import that fails for some of its lines.
+pub(super) async fn incomplete(node: &Node, input: impl AsRef<[u8]>) -> Imported {
+    match node.pairs().import(input.as_ref()).await {
+        Err(ImportError::Incomplete(imported)) => imported,
+        other => panic!("{other:?}"),
+    }
 }
 
 /// Moves pairs to a new cluster through a client, after every hundredth pair was deleted.
@@ -58,12 +66,7 @@ fn check_round_trip(builder: &Builder, size: usize, count: usize) {
             .import(lines.concat().as_bytes())
             .await
             .unwrap();
-        assert_eq!(
-            imported.stored,
-            lines.len() as u64,
-            "{:?}",
-            imported.failed.first()
-        );
+        assert_eq!(imported.stored, lines.len() as u64);
         assert!(export(&nodes[1], "").await.unwrap() == lines);
     });
 }
@@ -94,6 +97,26 @@ fn a_list_fails_without_most_nodes_also_if_they_fail_while_it_runs() {
             "only 2 of the 5 storing nodes of the cluster answer"
         );
         assert_eq!(export(&nodes[4], "k").await.unwrap().len(), 1);
+    });
+}
+
+#[test]
+fn the_last_node_of_a_cluster_exports_its_own_store_also_after_a_restart() {
+    testing::run(6, async |network| {
+        let nodes = start(&network, 3, cluster()).await;
+        let pairs = [("city", "Paris"), ("deleted", "Rome")];
+        nodes[1].put_many(pairs).wait_for_all().await.unwrap();
+        nodes[1].delete("deleted").wait_for_all().await.unwrap();
+        for node in &nodes {
+            network.crash(node).await;
+        }
+
+        let survivor = network.restart(&nodes[2]).await.unwrap();
+        let lines = survivor.pairs().local(true).export("").await.unwrap();
+        assert_eq!(lines.scope(), Scope::Node);
+        let lines: Vec<_> = lines.try_collect().await.unwrap();
+        assert_eq!(lines, ["{\"key\":\"city\",\"value\":\"Paris\"}\n"]);
+        export(&survivor, "").await.unwrap_err();
     });
 }
 
@@ -149,11 +172,7 @@ fn an_import_keeps_remaining_ttls_and_names_the_lines_that_it_could_not_store() 
             r#"{"key":"twice","value":"last"}"#,
         ];
 
-        let imported = node
-            .pairs()
-            .import(lines.join("\n").as_bytes())
-            .await
-            .unwrap();
+        let imported = incomplete(&node, lines.join("\n")).await;
         let failed = Vec::from_iter(imported.failed.iter().map(|failed| failed.line));
         assert_eq!(
             (imported.stored, imported.expired, failed),
@@ -161,13 +180,6 @@ fn an_import_keeps_remaining_ttls_and_names_the_lines_that_it_could_not_store() 
         );
         assert_eq!(node.get("session").await.unwrap().unwrap().expires, expires);
         assert_eq!(value_of(&node, "twice").await.unwrap(), "last");
-
-        let garbage = node
-            .pairs()
-            .import("x\n".repeat(5000).as_bytes())
-            .await
-            .unwrap();
-        assert!(garbage.has_stopped && garbage.failed.len() == MAX_FAILED_LINES);
     });
 }
 

@@ -54,6 +54,7 @@ const CHECKED_CLOCKS: usize = 8;
 #[derive(Debug, Clone, Copy)]
 pub struct Pairs<'a> {
     node: &'a Node,
+    is_local: bool,
 }
 
 /// The pairs that a list or an export covers.
@@ -61,8 +62,8 @@ pub struct Pairs<'a> {
 pub enum Scope {
     /// All pairs of the cluster, each confirmed by a read quorum.
     Cluster,
-    /// The replicas and the leases in the store of this node, which is not part of a cluster. Other
-    /// nodes may have further pairs and newer versions. The validator is not asked.
+    /// The replicas and the leases in the store of this node. They are unconfirmed: other nodes may
+    /// have further pairs, newer versions, and deletions. The validator is not asked.
     Node,
 }
 
@@ -141,11 +142,22 @@ impl Node {
     /// Lists, exports and imports key-value pairs, and drops their tombstones.
     #[must_use]
     pub const fn pairs(&self) -> Pairs<'_> {
-        Pairs { node: self }
+        Pairs {
+            node: self,
+            is_local: false,
+        }
     }
 }
 
 impl Pairs<'_> {
+    /// Makes a [`list`](Self::list) or an [`export`](Self::export) read only the store of this
+    /// node, also in a cluster. It then needs no peer, so the last surviving node can save its
+    /// pairs. They are unconfirmed, and their scope is [`Scope::Node`]. Default false.
+    #[must_use]
+    pub const fn local(self, is_local: bool) -> Self {
+        Self { is_local, ..self }
+    }
+
     /// Lists the pairs whose keys begin with `prefix`, each once: all pairs of a cluster, and
     /// elsewhere the pairs on this node. [`PairStream::scope`] says which.
     ///
@@ -157,13 +169,17 @@ impl Pairs<'_> {
     /// The call or the stream fails with [`PairsError::Unanswered`] or [`PairsError::Full`] if the
     /// silent nodes could be the only holders of an acknowledged pair, and with
     /// [`PairsError::Node`] if a pair cannot be confirmed. A client may fail with
-    /// [`PairsError::UnknownNetworkKind`].
+    /// [`PairsError::UnknownNetworkKind`]. If the other nodes are lost, use [`local`](Self::local).
     pub async fn list(
         self,
         prefix: impl AsRef<[u8]>,
     ) -> Result<PairStream<ListedPair>, PairsError> {
         let prefix = Bytes::copy_from_slice(prefix.as_ref());
-        let scope = self.scope().await?;
+        let scope = if self.is_local {
+            Scope::Node
+        } else {
+            self.scope().await?
+        };
         let items = match scope {
             Scope::Cluster => list::of_cluster(self.node.clone(), prefix).await?,
             Scope::Node => list::of_node(self.node.clone(), prefix),

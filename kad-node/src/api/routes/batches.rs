@@ -19,6 +19,7 @@ use crate::api::types::{
     Code, Decoded, GetOutcome, MAX_BATCH_KEYS, MAX_BATCH_PAIRS, Problem, PutOutcome, ReadQuery,
     WriteQuery, Written,
 };
+use crate::operations::BatchReport;
 
 /// The largest body of a request in bytes, 2 MiB.
 const MAX_BODY: usize = 2 << 20;
@@ -60,8 +61,16 @@ pub(super) async fn put(
     })?;
 
     outcomes.sort_unstable_by_key(|(position, _)| *position);
+    let problems = outcomes.iter().filter_map(|(_, outcome)| match outcome {
+        PutOutcome::Written(_) => None,
+        PutOutcome::Problem(problem) => Some(problem),
+    });
+    let problem = Problem::of_parts(problems, report.failed < report.keys, |main| {
+        describe_failure(report, main)
+    });
+
     let outcomes = outcomes.into_iter().map(|(_, outcome)| outcome);
-    Ok(respond(turn, report.failed, outcomes))
+    Ok(respond(turn, problem, report.failed, outcomes))
 }
 
 pub(super) async fn get(
@@ -79,12 +88,21 @@ pub(super) async fn get(
     let report = get.quorum(quorum).await?;
 
     reads.sort_unstable_by_key(|read| read.position);
+    let errors = reads.iter().filter_map(|read| read.outcome.as_ref().err());
+    let problems = Vec::from_iter(errors.cloned().map(Problem::from));
+    let problem = Problem::of_parts(&problems, false, |main| describe_failure(report, main));
+
     let outcomes = reads.into_iter().map(|read| match read.outcome {
         Ok(Some(pair)) => GetOutcome::Record(pair_record(read.key, &pair)),
         Ok(None) => GetOutcome::Problem(not_found()),
         Err(error) => GetOutcome::Problem(error.into()),
     });
-    Ok(respond(turn, report.failed, outcomes))
+    Ok(respond(turn, problem, report.failed, outcomes))
+}
+
+fn describe_failure(report: BatchReport, main: &Problem) -> String {
+    let BatchReport { failed, keys, .. } = report;
+    format!("the batch has failed for {failed} of {keys} keys: {main}")
 }
 
 /// Reads a JSON array of at most `limit` items.
@@ -114,15 +132,33 @@ async fn read_items<T: DeserializeOwned>(
     Ok(items)
 }
 
-/// Sends `{"failed": N, "outcomes": [...]}`. The outcomes are encoded as the client reads them,
-/// because a value can take seven times its size in JSON.
+/// The members of a response before `outcomes`.
+#[derive(Serialize)]
+struct Head<'a> {
+    #[serde(flatten)]
+    problem: Option<&'a Problem>,
+    failed: u64,
+}
+
+/// Sends `{"failed": N, "outcomes": [...]}`, as members of the problem if there is one. The outcomes
+/// are encoded as the client reads them, because a value can take seven times its size in JSON.
 fn respond(
     turn: Turn,
+    problem: Option<Problem>,
     failed: u64,
     outcomes: impl Iterator<Item: Serialize> + Send + 'static,
 ) -> Response {
+    let head = Head {
+        problem: problem.as_ref(),
+        failed,
+    };
+    let mut head = serde_json::to_vec(&head).expect("the head has only text as keys");
+    // Reopen the object.
+    head.pop();
+    head.extend(br#","outcomes":["#);
+
     let mut outcomes = outcomes.enumerate();
-    let mut next_piece = Some(format!(r#"{{"failed":{failed},"outcomes":["#).into_bytes());
+    let mut next_piece = Some(head);
     let pieces = std::iter::from_fn(move || {
         let mut piece = next_piece.take()?;
         for (position, outcome) in outcomes.by_ref() {
@@ -143,5 +179,8 @@ fn respond(
     });
 
     let body = turn.into_body(stream::iter(pieces).boxed());
-    ([(CONTENT_TYPE, "application/json")], body).into_response()
+    match problem {
+        Some(problem) => problem.into_response().map(|_| body),
+        None => ([(CONTENT_TYPE, "application/json")], body).into_response(),
+    }
 }

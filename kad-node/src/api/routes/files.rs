@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::{Bytes, BytesMut};
-use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use futures::stream::{self, BoxStream, Stream, StreamExt as _, TryStreamExt as _};
 use kad_core::Key;
 use percent_encoding::percent_decode_str;
 use tokio_util::io::StreamReader;
@@ -202,11 +202,11 @@ async fn read_head(body: &mut BodyDataStream, connection: &Connection) -> Result
 }
 
 /// The whole body. An error contains a [`Problem`].
-pub(super) fn pieces(
+pub(super) fn pieces<'a>(
     head: Bytes,
-    rest: Option<BodyDataStream>,
-    turn: &mut Turn,
-) -> BoxStream<'_, io::Result<Bytes>> {
+    rest: Option<impl Stream<Item = Result<Bytes, axum::Error>> + Send + Unpin + 'a>,
+    turn: &'a mut Turn,
+) -> BoxStream<'a, io::Result<Bytes>> {
     let rest = rest.map(|rest| {
         stream::try_unfold((rest, turn), |(mut rest, turn)| async move {
             let piece = turn.wait(rest.try_next()).await?.map_err(broken_off)?;

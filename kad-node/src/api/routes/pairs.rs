@@ -1,34 +1,34 @@
-//! `/v1/keys`, `/v1/pairs` and `/v1/tombstones`: the operations on all key-value pairs.
+//! `/v1/keys`, `GET /v1/pairs` and `/v1/tombstones`: the walks through all key-value pairs.
 
 use std::future::ready;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
-use kad_core::ErrorChain;
 use serde::Serialize;
-use tokio_util::io::StreamReader;
 
-use super::{Reply, files};
+use super::Reply;
 use crate::api::Api;
 use crate::api::extract::Query;
 use crate::api::server::Connection;
 use crate::api::turns::{Pieces, Turn};
 use crate::api::types::{
-    DroppedTombstones, FailedLine, Imported, ListedKey, PrefixQuery, Problem, ProblemLine,
+    CONFIRMED_HEADER, Code, DroppedTombstones, ListedKey, PrefixQuery, Problem, ProblemLine,
     SCOPE_HEADER, Timestamp, TombstonesQuery,
 };
-use crate::pairs::{ImportError, LineError, PairsError, Scope};
+use crate::pairs::{PairsError, Scope};
 
 /// The time in which the server sends the last line of a failed stream. It drops unsent data when
 /// the stream breaks off.
 const FLUSH_DELAY: Duration = Duration::from_millis(100);
+
+const LOCAL_REMEDY: &str = "to get the unconfirmed pairs in the store of a surviving node, add \
+    --local (in the HTTP API: local=true)";
 
 pub(super) async fn list(
     State(api): State<Api>,
@@ -36,7 +36,8 @@ pub(super) async fn list(
     connection: Connection,
 ) -> Result<Response, Problem> {
     let turn = api.shared.queues.batches.turn(connection).await;
-    let pairs = api.node.pairs().list(query.prefix).await?;
+    let pairs = api.node.pairs().local(query.local);
+    let pairs = pairs.list(query.prefix).await.map_err(list_problem)?;
     let scope = pairs.scope();
     let lines = pairs.map_ok(|listed| {
         json_line(&ListedKey {
@@ -56,7 +57,8 @@ pub(super) async fn export(
     connection: Connection,
 ) -> Result<Response, Problem> {
     let turn = api.shared.queues.batches.turn(connection).await;
-    let lines = api.node.pairs().export(query.prefix).await?;
+    let pairs = api.node.pairs().local(query.local);
+    let lines = pairs.export(query.prefix).await.map_err(list_problem)?;
     respond(&api, turn, lines.scope(), lines)
 }
 
@@ -66,26 +68,44 @@ fn respond(
     scope: Scope,
     lines: impl Stream<Item = Result<Bytes, PairsError>> + Send + 'static,
 ) -> Result<Response, Problem> {
+    let is_confirmed = scope == Scope::Cluster;
     let scope = match scope {
         Scope::Cluster => "cluster",
         Scope::Node if api.shared.options.is_temporary => {
             return Err(needs_running_node(
-                "a list covers one node, and a temporary node has no pairs",
+                "outside a cluster, or with --local, a list covers one node, and a temporary node has no pairs",
             ));
         }
         Scope::Node => "node",
     };
     let pieces = lines.flat_map(|line| match line {
         Ok(line) => stream::once(ready(Ok(line))).boxed(),
-        Err(error) => break_off(error.into()),
+        Err(error) => break_off(list_problem(error)),
     });
     let body = turn.into_body(pieces.boxed());
     Ok((
         [(CONTENT_TYPE, "application/x-ndjson")],
         [(SCOPE_HEADER, scope)],
+        [(CONFIRMED_HEADER, is_confirmed.to_string())],
         body,
     )
         .into_response())
+}
+
+/// The problem of a list or an export. If peers are missing, it names the way to do without them.
+fn list_problem(error: PairsError) -> Problem {
+    let problem = Problem::from(error);
+    if !matches!(
+        problem.code,
+        Code::QuorumNotMet | Code::NoPeers | Code::NoAnswer | Code::NoSpace
+    ) {
+        return problem;
+    }
+    let hint = match &problem.hint {
+        Some(hint) => format!("{LOCAL_REMEDY}; {hint}"),
+        None => LOCAL_REMEDY.to_owned(),
+    };
+    problem.with_hint(hint)
 }
 
 /// Names a problem in a last line, and leaves the response incomplete, so that no client takes a
@@ -109,58 +129,8 @@ fn json_line(value: &impl Serialize) -> Bytes {
     line.into()
 }
 
-pub(super) async fn import(
-    State(api): State<Api>,
-    connection: Connection,
-    body: Body,
-) -> Reply<Imported> {
-    let mut turn = api.shared.queues.batches.turn(connection).await;
-    api.prepare_write().await?;
-    if !api.may_write_lasting_pairs() {
-        return Err(needs_running_node(
-            "a node has to republish the pairs that it imports",
-        ));
-    }
-
-    let mut input = StreamReader::new(files::pieces(
-        Bytes::new(),
-        Some(body.into_data_stream()),
-        &mut turn,
-    ));
-    let imported = api.node.pairs().import(&mut input).await.map_err(|error| {
-        let problem = match error {
-            ImportError::Node(error) => error.into(),
-            error => Problem::invalid(ErrorChain(&error)),
-        };
-        Problem {
-            may_spread: true,
-            ..problem
-        }
-    })?;
-
-    // Many clients read no response before they have sent their whole request.
-    let _ = tokio::io::copy_buf(&mut input, &mut tokio::io::sink()).await;
-
-    let failed = imported.failed.into_iter().map(|failed| FailedLine {
-        line: failed.line,
-        problem: match failed.error {
-            LineError::Put(error) => error.into(),
-            error => Problem::invalid(error),
-        },
-    });
-    Ok(Json(Imported {
-        lines: imported.lines,
-        stored: imported.stored,
-        expiring: imported.expiring,
-        leased: imported.leased,
-        expired: imported.expired,
-        failed: failed.collect(),
-        stopped: imported.has_stopped,
-    }))
-}
-
-fn needs_running_node(reason: &str) -> Problem {
-    Problem::invalid(format!("outside a cluster, {reason}"))
+pub(super) fn needs_running_node(reason: &str) -> Problem {
+    Problem::invalid(reason)
         .with_hint("use a running node ('kad-node run'), and leave out --bootstrap")
 }
 

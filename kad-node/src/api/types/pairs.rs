@@ -14,6 +14,8 @@ pub(crate) const SCOPE_HEADER: &str = "kad-scope";
 pub(crate) struct PrefixQuery {
     /// Only keys that begin with this text. Default: all keys.
     pub(crate) prefix: String,
+    /// Reads only the store of this node, also in a cluster. It needs no peer, and is unconfirmed.
+    pub(crate) local: bool,
 }
 
 /// A line of the list of keys.
@@ -52,10 +54,22 @@ pub(crate) struct Imported {
     pub(crate) leased: u64,
     /// The pairs that were skipped, as their TTL has ended.
     pub(crate) expired: u64,
-    /// The lines that could not be stored.
+    /// The number of lines that could not be stored.
+    pub(crate) failures: u64,
+    /// The first 1,000 of those lines.
     pub(crate) failed: Vec<FailedLine>,
-    /// Whether the rest of the input was not read, because 1,000 lines have failed.
+    /// Whether the rest of the input was ignored, because it does not begin with a pair, or because
+    /// 1,000 lines have failed.
     pub(crate) stopped: bool,
+}
+
+/// The problem document of an import that has left lines out, with the members of its result.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct FailedImport {
+    #[serde(flatten)]
+    pub(crate) problem: Problem,
+    #[serde(flatten)]
+    pub(crate) imported: Imported,
 }
 
 /// A line of an import that could not be stored.

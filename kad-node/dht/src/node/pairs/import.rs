@@ -1,38 +1,31 @@
-//! Writes the pairs of an export, in batches.
+//! Reads the lines of an export, and passes their pairs to a bulk write.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::time::Duration;
 
-use futures::stream::{self, StreamExt as _};
+use kad_core::UnixTime;
+use kad_core::record::chosen_key;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
-use tokio::sync::OnceCell;
 
 use super::Pairs;
-use super::line::Line;
+use super::line::{self, Line, MAX_LINE_BYTES};
+use crate::node::many::BulkWrite;
+use crate::node::{KeyOutcome, PutOptions};
 use crate::{NodeError, Retention, Stored};
 
-/// An import stops at the end of the batch in which this many lines have failed.
+/// An import reads no further line once this many lines have failed, and lists no more than these.
 pub const MAX_FAILED_LINES: usize = 1000;
 
-/// The longest line in bytes, 512 KiB: the largest pair, with each byte escaped as six.
-const MAX_LINE_BYTES: usize = 512 << 10;
+/// The seconds for which a comparison with the clocks of peers is reused. They are counted on the
+/// wall clock, so a clock that jumps ahead is compared again.
+const CLOCK_CHECK_SECS: u64 = 60;
 
-/// The lines and the bytes that are written together.
-const BATCH_LINES: usize = 4096;
-const BATCH_BYTES: usize = 16 << 20;
-
-/// The pairs with a TTL that are written concurrently. A bulk write has only one TTL.
-const PARALLEL_PUTS: usize = 64;
-
-/// The result of [`Pairs::import`]. **Check `failed`**: the failure of a line does not fail the call.
+/// What [`Pairs::import`] has done.
 #[derive(Debug, Clone, Default)]
-#[must_use]
 #[non_exhaustive]
 pub struct Imported {
     /// The lines that were read.
     pub lines: u64,
-    /// The pairs that were stored.
+    /// The pairs that were stored, including those that a later line has replaced.
     pub stored: u64,
     /// The stored pairs that have a TTL.
     pub expiring: u64,
@@ -40,9 +33,12 @@ pub struct Imported {
     pub leased: u64,
     /// The pairs that were skipped, as their TTL has ended since the export.
     pub expired: u64,
-    /// The lines that could not be stored, in ascending order.
+    /// The number of lines that could not be stored.
+    pub failures: u64,
+    /// Up to [`MAX_FAILED_LINES`] of those lines, in ascending order.
     pub failed: Vec<FailedLine>,
-    /// Whether the import has stopped after `lines`, because of [`MAX_FAILED_LINES`].
+    /// Whether the import has stopped after `lines`: the input does not begin with a pair, or
+    /// [`MAX_FAILED_LINES`] have failed.
     pub has_stopped: bool,
 }
 
@@ -68,176 +64,165 @@ pub enum LineError {
     Put(NodeError),
 }
 
-/// Why an import has broken off. Some pairs may be stored; it is safe to repeat the import.
+/// Why an import has failed. Some pairs may be stored; it is safe to repeat the import.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
+    /// Lines could not be stored. [`Imported::failed`] has the reasons.
+    #[error("the import has failed for {} of the {} lines that were read", .0.failures, .0.lines)]
+    Incomplete(Imported),
+    /// The input has pairs, but the TTL of each has ended. Nothing was stored.
+    #[error("nothing was imported, as each pair of the input has expired")]
+    Expired(Imported),
     /// The input could not be read.
     #[error("the input could not be read")]
     Read(#[from] io::Error),
-    /// The node has stopped.
+    /// The node has stopped, or cannot begin a write.
     #[error(transparent)]
     Node(#[from] NodeError),
 }
 
-/// Lines with their numbers, and with distinct keys.
-#[derive(Default)]
-struct Batch {
-    lines: Vec<(u64, Line)>,
-    keys: BTreeSet<bytes::Bytes>,
-    bytes: usize,
-}
-
 impl Imported {
-    fn count(&mut self, line: u64, outcome: Result<Stored, LineError>) {
-        match outcome {
+    fn count(&mut self, one: KeyOutcome<Stored>) {
+        match one.outcome {
             Ok(stored) => {
                 self.stored += 1;
                 self.expiring += u64::from(stored.retention == Retention::Expiring);
                 self.leased += u64::from(matches!(stored.retention, Retention::Lease { .. }));
             }
-            Err(error) => self.failed.push(FailedLine { line, error }),
+            Err(error) => self.fail(one.position, LineError::Put(error)),
+        }
+    }
+
+    fn fail(&mut self, line: u64, error: LineError) {
+        self.failures += 1;
+        let index = self.failed.partition_point(|failed| failed.line < line);
+        self.failed.insert(index, FailedLine { line, error });
+        self.failed.truncate(MAX_FAILED_LINES);
+    }
+
+    fn into_result(self) -> Result<Self, ImportError> {
+        if self.failures > 0 {
+            Err(ImportError::Incomplete(self))
+        } else if self.stored == 0 && self.expired > 0 {
+            Err(ImportError::Expired(self))
+        } else {
+            Ok(self)
         }
     }
 }
 
 impl Pairs<'_> {
-    /// Reads the JSON Lines of an [`export`](Self::export), and [puts](crate::Node::put) each pair as
-    /// a new version of this node, with its remaining TTL. Other keys keep their values. Empty lines
-    /// are skipped, and the last line of a key wins. At most 4,096 lines or 16 MiB are in memory.
+    /// Reads the JSON Lines of an [`export`](Self::export), and stores each pair as a new version of
+    /// this node, with its remaining TTL. Other keys keep their values.
+    ///
+    /// The input is UTF-8. Byte order marks, blank lines and expired pairs are skipped. The other
+    /// lines are written as by [`put_many`](crate::Node::put_many): the last line of a key wins,
+    /// the import waits for busy peers, and at most 16,384 lines or 32 MiB are in memory.
     ///
     /// # Errors
-    /// [`ImportError`]. The result lists the errors of single lines.
+    /// [`ImportError::Incomplete`] unless every unexpired line was stored, and
+    /// [`ImportError::Expired`] if all have expired. A failed line does not stop the import, but an
+    /// input that does not begin with a pair has another format, and is not read further.
     ///
     /// # Cancel safety
     /// If the future is dropped, any of the lines that were read may be stored.
-    pub async fn import(
-        self,
-        mut input: impl AsyncBufRead + Unpin,
-    ) -> Result<Imported, ImportError> {
+    pub async fn import(self, input: impl AsyncBufRead + Unpin) -> Result<Imported, ImportError> {
+        let node = self.node;
+        let mut write = BulkWrite::begin(node, PutOptions::default()).await?;
+        let mut lines = Lines {
+            input,
+            text: Vec::new(),
+        };
+        let mut clock = ClockCheck::default();
         let mut report = Imported::default();
-        let mut batch = Batch::default();
+        let mut has_pair = false;
 
-        while let Some(text) = read_line(&mut input).await? {
-            if report.failed.len() >= MAX_FAILED_LINES {
+        while let Some(text) = lines.next().await? {
+            if report.failed.len() == MAX_FAILED_LINES {
                 report.has_stopped = true;
                 break;
             }
             report.lines += 1;
-            let line = match parse(&text) {
-                Ok(Some(line)) => line,
-                Ok(None) => continue,
-                Err(error) => {
-                    report.count(report.lines, Err(error));
-                    continue;
-                }
-            };
+            let number = report.lines;
 
-            let is_full = batch.lines.len() == BATCH_LINES || batch.bytes >= BATCH_BYTES;
-            if is_full || batch.keys.contains(&line.key.0) {
-                self.put_batch(std::mem::take(&mut batch), &mut report)
-                    .await?;
-            }
-            batch.bytes += text.len();
-            batch.keys.insert(line.key.0.clone());
-            batch.lines.push((report.lines, line));
-        }
-
-        self.put_batch(batch, &mut report).await?;
-        report.failed.sort_unstable_by_key(|failed| failed.line);
-        Ok(report)
-    }
-
-    async fn put_batch(self, batch: Batch, report: &mut Imported) -> Result<(), NodeError> {
-        let node = self.node;
-        let clock = &OnceCell::new();
-
-        // Pairs without an expiry share one bulk put. The other pairs each have their own TTL, so
-        // they are written individually.
-        let mut numbers = Vec::new();
-        let mut lasting = Vec::new();
-        let mut expiring = Vec::new();
-        for (
-            number,
-            Line {
+            let Line {
                 key,
                 value,
                 expires,
-            },
-        ) in batch.lines
-        {
-            let Some(expires) = expires else {
-                numbers.push(number);
-                lasting.push((key.0, value.0));
-                continue;
-            };
-            expiring.push(async move {
-                let ttl = Duration::from_secs(expires.secs_since(node.now()));
-                if ttl.is_zero() {
-                    // Before skipping a pair as expired, check that the local clock is not ahead.
-                    let checked = clock.get_or_init(|| self.check_clock()).await;
-                    return checked.clone().err().map(|error| (number, Err(error)));
+            } = match line::decode(text) {
+                Ok(Some(line)) => line,
+                Ok(None) => continue,
+                Err(reason) => {
+                    report.fail(number, LineError::Invalid(reason));
+                    if has_pair {
+                        continue;
+                    }
+                    report.has_stopped = true;
+                    break;
                 }
-                Some((number, node.put(key.0, value.0).ttl(ttl).await))
-            });
+            };
+            has_pair = true;
+
+            if expires.is_some_and(|expires| expires <= node.now()) {
+                // A pair only seems expired if the local clock is ahead.
+                match clock.check(self).await {
+                    Ok(()) => report.expired += 1,
+                    Err(error) => report.fail(number, LineError::Put(error)),
+                }
+                continue;
+            }
+
+            let hash = chosen_key(&key.0);
+            let draft = node.pair_draft(key.0, value.0);
+            let done = &mut |one| report.count(one);
+            write.push(number, hash, draft, expires, done).await?;
         }
 
-        let put = node.put_many(lasting).on_outcome(|one| {
-            report.count(
-                numbers[one.position as usize],
-                one.outcome.map_err(LineError::Put),
-            );
-        });
-        put.await?;
+        write.finish(&mut |one| report.count(one)).await?;
+        report.into_result()
+    }
+}
 
-        let mut puts = stream::iter(expiring).buffer_unordered(PARALLEL_PUTS);
-        while let Some(put) = puts.next().await {
-            match put {
-                Some((number, outcome)) => report.count(number, outcome.map_err(LineError::Put)),
-                None => report.expired += 1,
+/// The latest comparison with the clocks of peers, and its time.
+#[derive(Default)]
+struct ClockCheck(Option<(UnixTime, Result<(), NodeError>)>);
+
+impl ClockCheck {
+    async fn check(&mut self, pairs: Pairs<'_>) -> Result<(), NodeError> {
+        if let Some((checked, result)) = &self.0
+            && pairs.node.now().secs_since(*checked) < CLOCK_CHECK_SECS
+        {
+            return result.clone();
+        }
+
+        let result = pairs.check_clock().await;
+        self.0 = Some((pairs.node.now(), result.clone()));
+        result
+    }
+}
+
+/// Splits an input into lines, and holds one of them in memory.
+struct Lines<R> {
+    input: R,
+    text: Vec<u8>,
+}
+
+impl<R: AsyncBufRead + Unpin> Lines<R> {
+    /// The next line; `None` at the end of the input. A line that is too long is cut after
+    /// [`MAX_LINE_BYTES`] and one byte, and the next call skips its rest.
+    async fn next(&mut self) -> io::Result<Option<&[u8]>> {
+        loop {
+            let is_rest = self.text.last().is_some_and(|&last| last != b'\n');
+            self.text.clear();
+
+            let mut part = (&mut self.input).take(MAX_LINE_BYTES as u64 + 1);
+            if part.read_until(b'\n', &mut self.text).await? == 0 {
+                return Ok(None);
+            }
+            if !is_rest {
+                return Ok(Some(&self.text));
             }
         }
-        Ok(())
     }
-}
-
-/// The next line; `None` at the end of the input. Of a line that is too long, only a part is kept.
-async fn read_line(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<Vec<u8>>> {
-    let limit = MAX_LINE_BYTES + 1;
-    let mut line = Vec::new();
-    loop {
-        let read = input
-            .take(limit as u64)
-            .read_until(b'\n', &mut line)
-            .await?;
-        if read == 0 || line.ends_with(b"\n") {
-            return Ok(Some(line).filter(|line| !line.is_empty()));
-        }
-        line.truncate(limit);
-    }
-}
-
-/// `None` for an empty line.
-fn parse(text: &[u8]) -> Result<Option<Line>, LineError> {
-    if text.len() > MAX_LINE_BYTES {
-        return Err(LineError::Invalid(format!(
-            "the line has more than {MAX_LINE_BYTES} bytes"
-        )));
-    }
-    if text.trim_ascii().is_empty() {
-        return Ok(None);
-    }
-
-    // The parser sees only this line, so its positions would mislead.
-    let Ok(json) = serde_json::from_slice::<serde_json::Value>(text) else {
-        return Err(LineError::Invalid("the line is not JSON".to_owned()));
-    };
-    if json.is_array() {
-        return Err(LineError::Invalid(
-            "expected an object, not an array".to_owned(),
-        ));
-    }
-    serde_json::from_value(json)
-        .map(Some)
-        .map_err(|error| LineError::Invalid(error.to_string()))
 }
