@@ -3,7 +3,7 @@
 
 use kad_core::{NetworkId, NodeId};
 
-use crate::backend::OBJECT_STORE_KEY;
+use crate::backend::{OBJECT_STORE_KEY, SLOT_BYTES};
 use crate::format::{self, FORMAT, FORMAT_KEY};
 use crate::{Backend, Meta, StoreError, Table};
 
@@ -50,6 +50,19 @@ impl Identity {
             return Err(StoreError::OtherNetwork { recorded });
         }
         Ok(())
+    }
+
+    /// Whether no node has used a database: it has recorded no identity, and has no record. Writes
+    /// nothing.
+    ///
+    /// # Errors
+    /// Errors of the backend.
+    pub fn is_unused(backend: &dyn Backend) -> Result<bool, StoreError> {
+        if read(backend, FORMAT_KEY)?.is_some() {
+            return Ok(false);
+        }
+        let all = &[][..]..&[u8::MAX; SLOT_BYTES][..];
+        Ok(backend.range(Table::Entries, all, 1)?.is_empty())
     }
 
     /// The node that a store has recorded.

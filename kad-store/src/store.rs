@@ -15,6 +15,7 @@
 //! share one commit. Later writes see them immediately.
 
 mod admission;
+mod conversion;
 mod damage;
 mod leases;
 mod mend;
@@ -37,6 +38,7 @@ use kad_core::{Duration, Key, Kind, NodeId, Record, RecordError, Rules, UnixTime
 use parking_lot::RwLock;
 
 use self::admission::Full;
+pub use self::conversion::SetAside;
 use self::damage::{Recheck, judge_against_damaged};
 pub use self::prefetch::Prefetch;
 use self::prefetch::Prefetched;
