@@ -16,6 +16,7 @@ mod examples;
 mod failures;
 mod hostile_repair;
 mod hostile_votes;
+mod identity;
 mod importing;
 mod imports;
 mod joining;

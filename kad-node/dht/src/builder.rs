@@ -4,9 +4,11 @@ mod applications;
 mod assemble;
 mod bootstrap;
 mod connectivity;
+mod conversion;
 mod gate;
 mod local_network;
 mod mainline;
+mod missing_store;
 mod network_kind;
 mod open_store;
 mod recorded;
@@ -198,7 +200,8 @@ impl Builder {
     /// Sets the kind of network. The kind determines whether peers can use the whole store or get
     /// quotas, whether an unreachable node still counts as a holder when a write's quorum is
     /// calculated, and whether key-value pairs can be [permanent](crate::Retention). It is saved in
-    /// the data directory on the first start, and after that only this setting changes it.
+    /// the data directory on the first start, and after that only this setting changes it. In an open
+    /// network, the permanent pairs in the store become leases of this node.
     ///
     /// A closed network defaults to [`NetworkKind::Cluster`]. Other networks default to
     /// [`NetworkKind::Private`] if you set a network name, a bootstrap node or a listening address,
@@ -308,6 +311,9 @@ impl Builder {
 
     /// A directory for the identity, the records (redb) and the contacts, which is created if
     /// necessary. Default: all of them are in memory.
+    ///
+    /// A directory that has been used needs its store, also a [custom](Self::store) one: see
+    /// [`SpawnError::MissingStore`].
     #[must_use]
     pub fn data(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data = Some(directory.into());
@@ -486,10 +492,13 @@ impl Builder {
     }
 
     /// Whether to accept a store of another node or network, and to record this node and network in
-    /// it: after the loss of a key, or to move to another network. Pinned files stay. Signed
-    /// records of the old key are no longer republished, and signed records of the old network are
-    /// invalid. The store of a member always needs a membership, and brings its
-    /// pins and names into that network. Default false.
+    /// it: after the loss of a key, or to move to another network. Default false. The store of a
+    /// member always needs a membership.
+    ///
+    /// The start then carries the records over with their versions. Those of the old key pass to the
+    /// new key. The signed records and announcements of other owners are
+    /// [set aside](Node::set_aside) in another network, unless their key is a
+    /// [`signer`](Self::signer). `docs/operating.md` has the details.
     #[must_use]
     pub fn reassign_store(mut self, reassign: bool) -> Self {
         self.reassign_store = reassign;

@@ -3,7 +3,7 @@
 
 use std::any::Any;
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kad_core::operation::{PutError, PutErrorKind};
@@ -38,6 +38,24 @@ pub enum SpawnError {
         "the store belongs to a closed network; start the node with its membership, or use another store"
     )]
     ClosedNetworkStore,
+    /// A node has used the data directory before, but its store is missing or empty. Nothing was
+    /// changed.
+    #[error(
+        "{}; restore the store, or create the empty file {} to start without it and fetch the \
+         replicas of other nodes",
+        describe_missing_store(.file.as_deref()),
+        .start_empty.display()
+    )]
+    MissingStore {
+        /// The file of the embedded store; `None` for another [store](crate::Builder::store).
+        file: Option<PathBuf>,
+        /// A file at this path allows one start with an empty store.
+        start_empty: PathBuf,
+    },
+    /// The store has failed while its records were carried over to the node's key and network. No
+    /// record is lost, and the next start continues.
+    #[error("the stored records could not be carried over to this node's key and network")]
+    Conversion(#[source] StoreError),
     /// The data directory cannot be used.
     #[error("the data directory {path} cannot be used", path = .path.display())]
     Data {
@@ -95,6 +113,14 @@ pub enum SpawnError {
     /// [`Builder::record_type`](crate::Builder::record_type) was called twice with this id.
     #[error("two record types have the id {}; give each type its own", .0.to_u8())]
     DuplicateType(RecordTypeId),
+}
+
+fn describe_missing_store(file: Option<&Path>) -> String {
+    let cause = match file {
+        Some(file) => format!("{} is missing or empty", file.display()),
+        None => "its database is empty".to_owned(),
+    };
+    format!("the node has lost its store: it has run before, but {cause}")
 }
 
 /// Why an operation of a [`Node`](crate::Node) failed.

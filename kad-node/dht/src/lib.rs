@@ -138,7 +138,7 @@ pub mod local_store {
     pub use kad_store::{Backend, Limits, StoreError};
 
     pub use crate::disk::DiskSpace;
-    pub use crate::node::{LocalRecord, LocalStore, Revalidated};
+    pub use crate::node::{LocalRecord, LocalStore, Revalidated, SetAside, SetAsideRecord};
     pub use crate::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
 }
 

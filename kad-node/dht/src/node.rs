@@ -23,6 +23,7 @@ mod query;
 mod readiness;
 mod records;
 mod results;
+mod set_aside;
 mod signed;
 mod survey;
 mod typed;
@@ -71,6 +72,7 @@ pub use self::records::topic_key;
 pub use self::results::{
     Closest, Pair, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
 };
+pub use self::set_aside::{SetAside, SetAsideRecord};
 pub(super) use self::typed::CatchPanics;
 pub use self::watch::Change;
 pub(crate) use self::watch::Subscriptions;

@@ -25,6 +25,15 @@ use crate::members::shared_set::quota;
 use crate::members::{MemberName, PinList};
 
 impl StoreHooks for State {
+    /// The names of a member belong to its name, not to its key.
+    fn on_new_key(&self, store: &mut Store, former: NodeId, id: NodeId) -> Result<(), StoreError> {
+        if self.is_member() {
+            return Ok(());
+        }
+        let moved = Editor::new(store, self, None).move_names(former, id);
+        moved.map_err(as_store_error)
+    }
+
     /// A member that cannot add a further pin refuses to pin a value.
     fn before_put(&self, store: &mut Store, put: Put<'_>) -> Result<Option<Verdict>, StoreError> {
         let Some(author) = self.author.as_ref().filter(|_| pins_a_value(put)) else {
@@ -201,10 +210,6 @@ impl PinList for State {
 
     fn has_pins_of(&self, meta: &Meta<'_>, member: &MemberName) -> Result<bool, StoreError> {
         Ok(!additions::of_owner(meta, &member.clone().into(), 1)?.is_empty())
-    }
-
-    fn is_name(&self, meta: &Meta<'_>, key: Key) -> Result<bool, StoreError> {
-        NAMES.has_any(meta, key)
     }
 
     fn adopt(&self, store: &mut Store, former: Option<NodeId>) -> Result<(), StoreError> {

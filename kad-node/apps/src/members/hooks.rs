@@ -107,18 +107,12 @@ impl StoreHooks for State {
         adoption::check(backend, file, may_reassign)
     }
 
-    fn on_open(&self, store: &mut Store, rules: &Rules) -> Result<(), StoreError> {
+    fn on_open(&self, store: &mut Store, _: &Rules) -> Result<(), StoreError> {
         let Some(Member { file, membership }) = &self.member else {
             return Ok(());
         };
         store.set_time(self.environment.now());
-        let adoption = adoption::Adoption {
-            file,
-            rules,
-            pins: self.rows.pins(),
-            environment: &self.environment,
-        };
-        adoption.run(store)?;
+        adoption::run(store, file, self.rows.pins())?;
         // A node has to start on a full disk.
         if let Err(error) = self.rows.apply_unread(store) {
             store.roll_back();

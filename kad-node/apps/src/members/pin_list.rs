@@ -31,9 +31,6 @@ pub(crate) trait PinList: Send + Sync {
     /// Whether a member owns any pin. Reads all pins if it does not.
     fn has_pins_of(&self, meta: &Meta<'_>, member: &MemberName) -> Result<bool, StoreError>;
 
-    /// Whether the signed record with this key publishes a name.
-    fn is_name(&self, meta: &Meta<'_>, key: Key) -> Result<bool, StoreError>;
-
     /// Makes a new member the owner of all pins that are not in the shared set. The store had the
     /// id `former`. Blocks, and continues after a crash.
     fn adopt(&self, store: &mut Store, former: Option<NodeId>) -> Result<(), StoreError>;

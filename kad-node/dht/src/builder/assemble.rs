@@ -14,7 +14,8 @@ use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 
 use super::Builder;
 use super::connectivity::Connectivity;
-use super::open_store::OpenStore;
+use super::conversion::anonymous_writer;
+use super::open_store::{KeyOrigin, OpenStore};
 use super::shutdown::Supervisor;
 use crate::connectivity::mode::{Reachability, initial_mode};
 use crate::connectivity::{mesh, saved_contacts};
@@ -64,9 +65,10 @@ impl Builder {
     ) -> Result<Node, SpawnError> {
         let saved = self.saved_state(None).await?;
         let gate = self.open_gate(keypair.node_id(), &saved).await?;
-        let store = self
-            .open_store(Some(keypair.node_id()), saved, &applications)
+        let mut store = self
+            .open_store(&keypair, KeyOrigin::Lasting, saved, &applications)
             .await?;
+        store.record_identity().await;
         let network = Network {
             transport,
             gate,
@@ -102,7 +104,6 @@ impl Builder {
         let environment = self.environment.clone();
         let seed = u64::from_le_bytes(environment.random());
 
-        store.record_identity().await;
         let OpenStore {
             storage,
             reader,
@@ -166,10 +167,7 @@ impl Builder {
         };
         let subscriptions = Subscriptions::new(feed(), &limits);
 
-        let signers: Arc<[Keypair]> = [keypair.clone()]
-            .into_iter()
-            .chain(self.signers.clone())
-            .collect();
+        let signers: Arc<[Keypair]> = self.all_signers(&keypair).into();
 
         // Register the built-in call protocols alongside the application's handlers.
         let holdings = HoldingsServer {
@@ -349,6 +347,14 @@ impl Builder {
             running: Mutex::new(Some(running)),
         };
         Ok(Node::new(inner))
+    }
+
+    /// The keys with which the node republishes. The first is its own.
+    pub(super) fn all_signers(&self, keypair: &Keypair) -> Vec<Keypair> {
+        let mut signers = vec![keypair.clone()];
+        signers.extend(self.signers.iter().cloned());
+        signers.push(anonymous_writer());
+        signers
     }
 
     /// The rules of the network, with the types of this node.

@@ -1,15 +1,16 @@
-//! Opens the store of a node: checks its identity, claims it, and starts its writer.
+//! Opens the store of a node: checks its identity, claims it, converts it, and starts its writer.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kad_core::{ErrorChain, NetworkKind, NodeId, Rules};
+use kad_core::{ErrorChain, Keypair, NetworkKind, Rules};
 use kad_store::{
     Backend, CallMonitor, Deadlines, Identity, Limits, Meta, Reader, RedbBackend, RedbConfig,
     Store, StoreError, TAKEOVER_DELAY, Table,
 };
 
 use super::Builder;
+use super::conversion::{Conversion, Converted, Target};
 use crate::node::Applications;
 use crate::storage::data_directory::{DataDirectory, RECORDS_FILE};
 use crate::storage::hooks::{AllStoreHooks, StoreHooks};
@@ -18,10 +19,21 @@ use crate::storage::saved_state::SavedState;
 use crate::storage::{Storage, StorageParts, purge};
 use crate::tasks::Tasks;
 use crate::unstable::private;
-use crate::{Mode, NodeError, SpawnError};
+use crate::{Mode, NodeError, SpawnError, identity};
 
 /// A row that exists in the store of a node of a [`ClosedNetwork`](super::ClosedNetwork).
 const CLOSED_NETWORK_ROW: &str = "identity/closed-network";
+
+/// Where the key of a starting node comes from.
+pub(super) enum KeyOrigin {
+    /// The application, or the key file of the data directory.
+    Lasting,
+    /// A new key. It is saved at this path only once the store has accepted it, so that it does not
+    /// take the place of a lost key.
+    New(PathBuf),
+    /// A new key that ends with the process.
+    Ephemeral,
+}
 
 /// A store that belongs to the starting node.
 pub(super) struct OpenStore {
@@ -31,6 +43,7 @@ pub(super) struct OpenStore {
     pub(super) hooks: AllStoreHooks,
     pub(super) saved: Arc<SavedState>,
     pub(super) identity: Identity,
+    converted: Option<Converted>,
     is_in_closed_network: bool,
     /// The tasks of the node, of which the writer is the first.
     pub(super) tasks: Tasks,
@@ -60,11 +73,11 @@ impl Builder {
         self.environment.blocking(move || work(&saved)).await
     }
 
-    /// Opens the store, starts its writer, and removes records on the deny list. `node` is `None`
-    /// if the node has an ephemeral key.
+    /// Opens the store, starts its writer, and removes records on the deny list.
     pub(super) async fn open_store(
         &mut self,
-        node: Option<NodeId>,
+        keypair: &Keypair,
+        key_origin: KeyOrigin,
         saved: Arc<SavedState>,
         applications: &Applications,
     ) -> Result<OpenStore, SpawnError> {
@@ -72,6 +85,7 @@ impl Builder {
         // claimed.
         let config = self.core_config(Mode::Server)?;
         let network = self.standalone_key.is_none().then(|| self.network_id());
+        let node = (!matches!(key_origin, KeyOrigin::Ephemeral)).then(|| keypair.node_id());
         let identity = Identity { node, network };
         let rules = self.rules();
 
@@ -93,15 +107,39 @@ impl Builder {
         };
         let is_in_memory = self.store.0.is_none() && file.is_none();
 
+        // A node that adopts the kind of its peers does not know yet whether its network is open.
+        let is_open = self.network_kind == Some(NetworkKind::Open) && !config.adopts_network_kind;
+        let signers = self.all_signers(keypair);
+        let conversion = Conversion {
+            target: Target::new(rules.clone(), keypair.clone(), signers, is_open),
+            node,
+            is_requested: self.reassign_store,
+            hooks: hooks.clone(),
+        };
+
         // Opening reads an index entry of each record, which takes a second for a million of them.
         let open = {
             let builder = self.clone();
             let file = file.clone();
             let hooks = hooks.clone();
             let rules = rules.clone();
-            move || builder.open_blocking(file, identity, &hooks, &rules)
+            let keypair = keypair.clone();
+            move || {
+                let backend = builder.open_backend(file, identity, &hooks)?;
+                if let KeyOrigin::New(path) = key_origin {
+                    identity::write_new(&path, &keypair)?;
+                }
+                let (mut store, calls) = builder.claim(backend, &hooks, &rules)?;
+
+                let now = builder.environment.now();
+                store.set_time(now);
+                let converted = conversion
+                    .run(&mut store, now)
+                    .map_err(SpawnError::Conversion)?;
+                Ok::<_, SpawnError>((store, calls, converted))
+            }
         };
-        let (store, calls) = self.environment.blocking(open).await??;
+        let (store, calls, converted) = self.environment.blocking(open).await??;
 
         // Drop the builder's reference to the backend, so that closing the store closes the
         // backend.
@@ -146,16 +184,43 @@ impl Builder {
             hooks,
             saved,
             identity,
+            converted,
             is_in_closed_network: self.closed_network.is_some(),
             tasks,
         })
     }
 
-    /// Opens the given backend, or else the database in `file`, or else a store in memory.
-    fn open_blocking(
-        self,
+    /// Opens the given backend, or else the database in `file`, and checks that this node may use it.
+    /// Blocks.
+    fn open_backend(
+        &self,
         file: Option<PathBuf>,
         identity: Identity,
+        hooks: &AllStoreHooks,
+    ) -> Result<Option<Deadlines>, SpawnError> {
+        let backend = match (self.store.0.clone(), file) {
+            (Some(backend), _) => Deadlines::new(backend),
+            (None, Some(path)) => Deadlines::new(open_redb(path)?),
+            (None, None) => return Ok(None),
+        };
+        for hook in hooks.iter() {
+            hook.check_store(&backend, self.reassign_store)?;
+        }
+
+        // The application of a closed network decides which stores its nodes may bring.
+        if self.closed_network.is_none() {
+            check_not_of_closed_network(&backend)?;
+            if !self.reassign_store {
+                identity.check(&backend)?;
+            }
+        }
+        Ok(Some(backend))
+    }
+
+    /// Opens the store in a backend, or else in memory. Blocks.
+    fn claim(
+        &self,
+        backend: Option<Deadlines>,
         hooks: &AllStoreHooks,
         rules: &Rules,
     ) -> Result<(Store, CallMonitor), SpawnError> {
@@ -164,24 +229,9 @@ impl Builder {
             .with_max_bytes(self.max_storage.unwrap_or(defaults.max_bytes))
             .with_max_subkeys(self.max_subkeys)
             .with_quotas(self.network_kind.unwrap_or_default() == NetworkKind::Open);
-        let backend = match (self.store.0, file) {
-            (Some(backend), _) => Some(Deadlines::new(backend)),
-            (None, Some(path)) => Some(Deadlines::new(open_redb(path)?)),
-            (None, None) => None,
-        };
         let (mut store, calls) = match backend {
             None => (Store::in_memory(limits), CallMonitor::default()),
             Some(backend) => {
-                for hook in hooks.iter() {
-                    hook.check_store(&backend, self.reassign_store)?;
-                }
-                // The application of a closed network decides which stores its nodes may bring.
-                if self.closed_network.is_none() {
-                    check_not_of_closed_network(&backend)?;
-                    if !self.reassign_store {
-                        identity.check(&backend)?;
-                    }
-                }
                 let calls = backend.monitor();
                 (Store::claim(backend, limits, TAKEOVER_DELAY)?, calls)
             }
@@ -189,7 +239,7 @@ impl Builder {
         store.set_rules(rules.clone());
         let signers = self.signers.iter().map(|signer| signer.node_id());
         store.set_authors(signers.chain(identity.node));
-        if let Some(put_rule) = self.put_rule.0 {
+        if let Some(put_rule) = self.put_rule.0.clone() {
             store = store.with_put_rule(put_rule);
         }
         if self.closed_network.is_some() {
@@ -204,22 +254,31 @@ impl Builder {
 }
 
 impl OpenStore {
-    /// A failure is only logged, as a node has to start on a full disk.
-    pub(super) async fn record_identity(&self) {
+    /// Returns whether the store has recorded the identity. A failure is only logged, as a node has
+    /// to start on a full disk.
+    pub(super) async fn record_identity(&mut self) -> bool {
+        if !self.saved.is_persistent() {
+            return false;
+        }
+
         let identity = self.identity;
+        let converted = self.converted.take();
         let is_in_closed_network = self.is_in_closed_network;
         let record = move |meta: &mut Meta<'_>| {
             if is_in_closed_network && meta.get(CLOSED_NETWORK_ROW.as_bytes())?.is_none() {
                 meta.insert(CLOSED_NETWORK_ROW, Vec::new());
             }
+            if let Some(converted) = converted {
+                converted.record(meta)?;
+            }
             identity.record(meta)
         };
 
-        if self.saved.is_persistent()
-            && let Err(error) = self.storage.update_meta(record).await
-        {
-            tracing::warn!(error = %ErrorChain(&error), "the store could not record its node and network; the next start tries again");
+        let recorded = self.storage.update_meta(record).await;
+        if let Err(error) = &recorded {
+            tracing::warn!(error = %ErrorChain(error), "the store could not record its node and network; the next start tries again");
         }
+        recorded.is_ok()
     }
 }
 

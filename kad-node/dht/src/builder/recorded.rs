@@ -29,6 +29,9 @@ pub(super) struct Recorded {
     /// The free space of the disk when the directory was first opened; `None` if the file system
     /// reports none.
     free_bytes: Option<u64>,
+    /// Whether a store has recorded the identity of this node.
+    #[serde(default)]
+    has_store: bool,
 }
 
 impl Recorded {
@@ -43,8 +46,8 @@ impl Recorded {
                     .as_ref()
                     .and_then(|files| DiskSpace::of(&files.path("")));
                 let recorded = Self {
-                    network_kind: None,
                     free_bytes: disk.map(|disk| disk.free),
+                    ..Self::default()
                 };
                 saved.write_file(Document::Defaults, &recorded);
                 Ok(recorded)
@@ -71,13 +74,27 @@ impl Recorded {
         })
     }
 
-    pub(super) fn record_network_kind(&mut self, saved: &SavedState, kind: NetworkKind) {
-        if self.network_kind() != Some(kind) {
-            self.network_kind = Some(match kind {
-                NetworkKind::Cluster => Kind::Cluster,
-                NetworkKind::Private => Kind::Private,
-                NetworkKind::Open => Kind::Open,
-            });
+    /// Whether a start has come as far as to open a store.
+    pub(super) const fn has_started(self) -> bool {
+        self.has_store || self.network_kind.is_some()
+    }
+
+    /// Records a successful start, with the kind of network if that is final.
+    pub(super) fn record_start(
+        &mut self,
+        saved: &SavedState,
+        kind: Option<NetworkKind>,
+        has_store: bool,
+    ) {
+        let kind = kind.map(|kind| match kind {
+            NetworkKind::Cluster => Kind::Cluster,
+            NetworkKind::Private => Kind::Private,
+            NetworkKind::Open => Kind::Open,
+        });
+        let before = *self;
+        self.network_kind = kind.or(self.network_kind);
+        self.has_store |= has_store;
+        if *self != before {
             saved.write_file(Document::Defaults, self);
         }
     }
@@ -103,8 +120,8 @@ mod tests {
     fn the_default_space_is_half_of_the_disk_and_at_most_5_gb_in_an_open_network() {
         let limits = |free: u64| {
             let recorded = Recorded {
-                network_kind: None,
                 free_bytes: Some(free),
+                ..Recorded::default()
             };
             [NetworkKind::Cluster, NetworkKind::Open]
                 .map(|kind| recorded.max_storage(kind).unwrap())
@@ -122,7 +139,7 @@ mod tests {
         fs::write(&file, r#"{"free_bytes": 1000}"#).unwrap();
         Recorded::open(&saved)
             .unwrap()
-            .record_network_kind(&saved, NetworkKind::Open);
+            .record_start(&saved, Some(NetworkKind::Open), true);
         let recorded = Recorded::open(&saved).unwrap();
         assert_eq!(recorded.network_kind(), Some(NetworkKind::Open));
         assert_eq!(recorded.max_storage(NetworkKind::Cluster), Some(500));

@@ -8,13 +8,15 @@ use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NatConfig, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
 use kad_net::{BoxFuture, Transport, WireAddress as _};
+use kad_store::Deadlines;
 
 use super::assemble::Network;
 use super::bootstrap::BootstrapAddresses;
 use super::local_network::{Mdns, is_loopback};
 use super::mainline::MainlineSettings;
+use super::open_store::KeyOrigin;
 use super::recorded::Recorded;
-use super::{Builder, DEFAULT_LISTEN, network_kind};
+use super::{Builder, DEFAULT_LISTEN, missing_store, network_kind};
 use crate::connectivity::mode::Reachability;
 use crate::connectivity::saved_contacts;
 use crate::node::Applications;
@@ -76,19 +78,22 @@ impl Builder {
     /// Resolves the remaining defaults, opens the store, binds the QUIC transport, and starts the
     /// node.
     async fn start_quic(mut self, applications: Applications) -> Result<Node, SpawnError> {
-        let has_lasting_key = self.keypair.is_some() || self.data.is_some();
         let data = self.data.clone();
         let given_keypair = self.keypair.take();
         let open_directory = move || {
             let files = data.as_deref().map(DataDirectory::open).transpose()?;
-            let keypair = match (given_keypair, &files) {
-                (Some(keypair), _) => keypair,
-                (None, Some(files)) => identity::read_or_create(&files.path("key"))?,
-                (None, None) => identity::generate()?,
+            let key_file = files.as_ref().map(|files| files.path("key"));
+            let (keypair, origin) = match (given_keypair, key_file) {
+                (Some(keypair), _) => (keypair, KeyOrigin::Lasting),
+                (None, Some(path)) if path.try_exists().unwrap_or(true) => {
+                    (identity::read(&path)?, KeyOrigin::Lasting)
+                }
+                (None, Some(path)) => (identity::generate()?, KeyOrigin::New(path)),
+                (None, None) => (identity::generate()?, KeyOrigin::Ephemeral),
             };
-            Ok::<_, SpawnError>((files, keypair))
+            Ok::<_, SpawnError>((files, keypair, origin))
         };
-        let (files, keypair) = self.environment.blocking(open_directory).await??;
+        let (files, keypair, key_origin) = self.environment.blocking(open_directory).await??;
 
         // With a socket supplied by the application, disable the features that use the host's
         // network directly.
@@ -120,6 +125,7 @@ impl Builder {
         // Fill in the settings that were left open, from the defaults recorded by earlier runs and
         // from the addresses of the peers.
         let mut recorded = self.with_saved(&saved, Recorded::open).await??;
+        self.check_has_store(&saved, recorded).await?;
         let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
         if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
             self.max_storage = recorded.max_storage(kind);
@@ -152,12 +158,8 @@ impl Builder {
 
         // Open the store before binding, because only the process that owns the store may use its
         // node id in the network.
-        let store = self
-            .open_store(
-                has_lasting_key.then(|| keypair.node_id()),
-                saved,
-                &applications,
-            )
+        let mut store = self
+            .open_store(&keypair, key_origin, saved, &applications)
             .await?;
 
         let bound = if has_default_listen {
@@ -175,16 +177,20 @@ impl Builder {
         };
         self.listen = config.listen;
 
-        // Record the network kind only after binding, so that a start with a wrong listen address
-        // does not affect later starts.
-        if let Some(kind) = kind_to_record {
-            let storage = store.storage.clone();
-            let record = move |saved: &SavedState| {
-                recorded.record_network_kind(saved, kind);
+        // Record the start only after binding, so that a start with a wrong listen address does not
+        // affect later starts. The store comes first, as the directory then requires it.
+        let has_store = store.record_identity().await;
+        let storage = store.storage.clone();
+        let record = move |saved: &SavedState| {
+            recorded.record_start(saved, kind_to_record, has_store);
+            if kind_to_record.is_some() {
                 saved.write_row(&storage, Document::Defaults, &recorded);
-            };
-            self.with_saved(&store.saved, record).await?;
-        }
+            }
+            if let Some(files) = saved.files.as_ref().filter(|_| has_store) {
+                missing_store::end_permission(files);
+            }
+        };
+        self.with_saved(&store.saved, record).await?;
 
         if let Some(address) = self.external_socket() {
             transport.reachability().set_mapped(vec![address]);
@@ -199,6 +205,30 @@ impl Builder {
             quic: Some(transport),
         };
         self.assemble(keypair, network, store, applications).await
+    }
+
+    /// Fails if the data directory has been used, and its store is gone.
+    async fn check_has_store(
+        &self,
+        saved: &Arc<SavedState>,
+        recorded: Recorded,
+    ) -> Result<(), SpawnError> {
+        if self.is_temporary {
+            return Ok(());
+        }
+        let backend = self.store.0.clone();
+        let check = move |saved: &SavedState| {
+            let Some(files) = &saved.files else {
+                return Ok(());
+            };
+            let backend = backend.map(Deadlines::new);
+            missing_store::check(
+                files,
+                recorded,
+                backend.as_ref().map(|backend| backend as _),
+            )
+        };
+        self.with_saved(saved, check).await?
     }
 
     /// Sets the kind of network, and makes the node standalone if it has no network. Returns the

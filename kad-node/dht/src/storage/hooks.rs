@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kad_core::record::Slot;
-use kad_core::{Record, Rules, UnixTime, Verdict};
+use kad_core::{NodeId, Record, Rules, UnixTime, Verdict};
 use kad_store::{Backend, Meta, Put, Reader, Store, StoreError};
 
 use super::deny::DenyList;
@@ -20,6 +20,12 @@ pub trait StoreHooks: Send + Sync + 'static {
 
     /// The store is open, and the node has no connection yet.
     fn on_open(&self, store: &mut Store, rules: &Rules) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// The store passes from the node id `former` to `id`, before its records are signed again. The
+    /// call may be repeated.
+    fn on_new_key(&self, store: &mut Store, former: NodeId, id: NodeId) -> Result<(), StoreError> {
         Ok(())
     }
 

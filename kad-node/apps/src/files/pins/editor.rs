@@ -20,7 +20,7 @@ use crate::files::tables::additions::{
 };
 use crate::files::tables::leases::{self, LeaseId};
 use crate::files::tables::removals::Addition;
-use crate::files::tables::{self, FILES, NAMES, PAGE_SIZE, PINS, PinRow, Reason};
+use crate::files::tables::{self, FILES, NAMES, NameRow, PAGE_SIZE, PINS, PinRow, Reason};
 use crate::members::NameOrId;
 use crate::members::shared_set::entry::{Author, Collection, SignedEntry};
 use crate::members::shared_set::quota;
@@ -253,15 +253,60 @@ impl<'a> Editor<'a> {
             }
         }
 
-        // Clear `NAMES`, which tracks the signed records of names. Members do not use those
-        // records.
-        self.meta(|meta| {
-            for (key, _) in NAMES.list_all(meta, &[])? {
-                NAMES.remove(meta, key);
+        // Members do not use the signed records of names. A name of this node lives on in its pins,
+        // so its record is removed with its row.
+        loop {
+            let page = self.meta(|meta| NAMES.list(meta, &[], None, PAGE_SIZE))?;
+            if page.is_empty() {
+                return Ok(());
             }
-            Ok(())
-        })?;
-        Ok(())
+            for ([key], _) in page {
+                let slot = Slot::new(key, Kind::Signed);
+                if self.store.is_leased(&slot)? {
+                    self.store.remove(&slot)?;
+                }
+                self.meta(|meta| {
+                    NAMES.remove(meta, [key]);
+                    Ok(())
+                })?;
+            }
+            self.store.flush()?;
+        }
+    }
+
+    /// Passes the names of the node id `former` to `id`, outside a network of members. Blocks, and
+    /// continues after a crash.
+    pub(in crate::files) fn move_names(
+        &mut self,
+        former: NodeId,
+        id: NodeId,
+    ) -> Result<(), EditError> {
+        let mut after = None;
+        loop {
+            let page = self.meta(|meta| ADDITIONS.list(meta, &[], after, PAGE_SIZE))?;
+            after = page.last().map(|(addition, _)| *addition);
+            for ([addition], Addition { file, pin, .. }) in page {
+                let is_own = pin.owner == Some(NameOrId::Id(former));
+                let Some(name) = pin.name().filter(|_| is_own) else {
+                    continue;
+                };
+
+                let owner = Some(NameOrId::Id(id));
+                self.add(file, PinRow { owner, ..pin }, None)?;
+                self.meta(|meta| {
+                    additions::discard(meta, AdditionId(addition))?;
+                    NAMES.remove(meta, [name.key(former)]);
+                    NAMES.insert(meta, [name.key(id)], &NameRow::new(name.with_owner(id)));
+                    Ok(())
+                })?;
+            }
+
+            self.state.unreported.lock().clear();
+            self.store.flush()?;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Replaces an addition with one that this member owns. A version of another owner's name
