@@ -16,6 +16,7 @@ mod faults;
 mod files;
 mod forwarding;
 mod hostile;
+mod identity;
 mod isolation;
 mod key_value;
 mod load;

@@ -20,6 +20,7 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Bans,
     ChangedService,
     Collected,
+    DeletedSetAside,
     DroppedTombstones,
     Forgotten,
     Forwarded,
@@ -53,6 +54,7 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     Recovered,
     Revoked,
     Services,
+    SetAsideLine,
     Status,
     StoredFile,
     TextOrBase64,
@@ -183,6 +185,10 @@ fn operations() -> Vec<Operation> {
             .query::<LeasesQuery>().json::<Leases>(200),
         op("delete /v1/leases/{key}", "endLeases", "Stop republishing the records under a key, which stay until they expire")
             .json::<Leases>(200),
+        op("get /v1/set-aside", "exportSetAside", "Export the records that a change of network has set aside, as JSON Lines of SetAsideLine")
+            .content(200, "application/x-ndjson", binary()),
+        op("delete /v1/set-aside", "deleteSetAside", "Delete the records that a change of network has set aside")
+            .json::<DeletedSetAside>(200),
 
         op("get /v1/services", "listServices", "List the services of this node and of all members").json::<Services>(200),
         op("put /v1/services/{service}", "addService", "Add or replace a service of this node")

@@ -17,6 +17,7 @@ mod pins;
 mod providers;
 mod records;
 mod services;
+mod set_aside;
 mod tunnels;
 
 use std::time::Duration;
@@ -90,6 +91,7 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/providers/{topic}/watch", get(providers::watch))
         .route("/v1/leases", get(leases::list))
         .route("/v1/leases/{key}", delete(leases::end))
+        .route("/v1/set-aside", get(set_aside::export).delete(set_aside::delete))
         .route("/v1/services/{service}/tunnel", post(services::connect))
         .route("/v1/services/{service}/forward", post(services::forward))
         .route("/v1/pipes", post(services::listen))

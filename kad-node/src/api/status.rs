@@ -2,6 +2,7 @@
 
 mod health;
 mod network;
+mod set_aside;
 
 use bytesize::ByteSize;
 use kad_core::record::MAX_RECORD;
@@ -56,6 +57,7 @@ impl Api {
             warnings: [
                 self.warnings(&health, &stats),
                 network::warnings(node, options).await?,
+                Vec::from_iter(set_aside::warning(node).await),
             ]
             .concat(),
             health,

@@ -11,6 +11,7 @@ mod pairs;
 mod problem;
 mod records;
 mod services;
+mod set_aside;
 mod time;
 
 pub(crate) use self::batches::*;
@@ -22,6 +23,7 @@ pub(crate) use self::pairs::*;
 pub use self::problem::*;
 pub(crate) use self::records::*;
 pub(crate) use self::services::*;
+pub(crate) use self::set_aside::*;
 pub use self::time::*;
 
 /// The request header with the secret of an encrypted file or of an invitation: the 64 digits after

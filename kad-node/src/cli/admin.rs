@@ -4,6 +4,7 @@ mod crawl;
 mod key;
 mod lease;
 mod leave;
+mod set_aside;
 mod store;
 pub(crate) mod token;
 
@@ -41,6 +42,9 @@ restored disk, or a client that republishes it. Choose an age above the longest 
     /// List the records that a running node republishes, or stop republishing a record
     #[command(subcommand)]
     Lease(lease::Command),
+    /// Export or delete the records that a change of network has set aside
+    #[command(subcommand)]
+    SetAside(set_aside::Command),
     /// Hand all records of a running node over to the other nodes, and stop it for good
     Leave(leave::LeaveArgs),
     /// Stop counting a machine that is gone for good
@@ -68,6 +72,7 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
         Command::Import(args) => interruptible(pairs::import(args)).await,
         Command::DropTombstones(args) => interruptible(pairs::drop_tombstones(args)).await,
         Command::Lease(command) => interruptible(lease::execute(command)).await,
+        Command::SetAside(command) => interruptible(set_aside::execute(command)).await,
         Command::Leave(args) => interruptible(leave::leave(args)).await,
         Command::Forget(args) => interruptible(leave::forget(args)).await,
         Command::Store(command) => interruptible(store::execute(command)).await,

@@ -128,7 +128,7 @@ pub(crate) fn check_not_used_by(data: &Path, remedy: &str) -> Result<(), Failure
 
     let failure = Failure::usage("the records and pins of this node are in an external store");
     Err(failure.with_hint(remedy).with_hint(format!(
-        "to use the embedded store instead, delete {}",
+        "to use the embedded store instead, fill it with 'kad-node admin store copy', and delete {}",
         marker.display()
     )))
 }

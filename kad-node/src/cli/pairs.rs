@@ -104,7 +104,14 @@ async fn print_lines(
             "this is not a cluster, so the output has only the pairs on this node, and a pair that another node republishes expires with its current lease",
         );
     }
+    print_response(response, show).await
+}
 
+/// Prints each line of a response as `show` returns it. Fails if the response is incomplete.
+pub(super) async fn print_response(
+    response: axum::response::Response,
+    show: impl Fn(String) -> Result<String, Failure>,
+) -> CommandResult {
     let broken_off = |_| {
         Failure::new(
             Code::Unavailable,

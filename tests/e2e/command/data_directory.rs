@@ -114,19 +114,6 @@ fn a_directory_remembers_its_network_and_refuses_another() {
 }
 
 #[test]
-fn a_directory_that_has_lost_its_key_keeps_its_files_once_its_store_is_reassigned() {
-    let dir = tempfile::tempdir().unwrap();
-    let daemon = Daemon::with_data(dir.path(), None);
-    let key = text(&daemon.put(b"pinned", &[])["key"]);
-    daemon.stop(Signal::SIGTERM);
-    fs::remove_file(dir.path().join("key")).unwrap();
-    let error = finish(kad_node().args(["run", "--data", path(dir.path())])).failure(2);
-    assert!(error.contains("--reassign-store"), "{error}");
-    let daemon = Daemon::start_in(dir.path(), &["--reassign-store"]);
-    assert_eq!(daemon.run(&["file", "get", &key]).text(), "pinned");
-}
-
-#[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn the_config_file_selects_the_node_of_each_command_also_in_a_long_path() {
     let dir = tempfile::tempdir().unwrap();

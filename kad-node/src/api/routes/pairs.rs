@@ -62,7 +62,7 @@ pub(super) async fn export(
     respond(&api, turn, lines.scope(), lines)
 }
 
-fn respond(
+pub(super) fn respond(
     api: &Api,
     turn: Turn,
     scope: Scope,
@@ -123,7 +123,7 @@ fn break_off(problem: Problem) -> Pieces {
         .boxed()
 }
 
-fn json_line(value: &impl Serialize) -> Bytes {
+pub(super) fn json_line(value: &impl Serialize) -> Bytes {
     let mut line = serde_json::to_vec(value).expect("a line has only text as keys");
     line.push(b'\n');
     line.into()

@@ -69,6 +69,13 @@ impl From<SpawnError> for Failure {
         }
 
         let hint = match &error {
+            SpawnError::Conversion(_) => {
+                "; no record is lost: make space on the disk, or mend the store, and start the node \
+                 again"
+            }
+            SpawnError::MissingStore { file: None, .. } => {
+                "; to change to this database, fill it with 'kad-node admin store copy'"
+            }
             SpawnError::InUse { .. } => "; give another directory with --data",
             SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
             SpawnError::Store(StoreError::OtherNode { .. } | StoreError::OtherNetwork { .. }) => {

@@ -92,8 +92,8 @@ pub(crate) struct Args {
     /// Return saved settings to their defaults; give keys of settings.toml in the data directory
     #[arg(long, value_name = "KEY", value_delimiter = ',', value_parser = parse_name)]
     reset: Vec<String>,
-    /// Use a store of another node id or network, and record the new id and network; needed once,
-    /// so it is not saved
+    /// Use a store of another node id or network, and carry its records over; needed once, so it is
+    /// not saved
     #[arg(long)]
     reassign_store: bool,
     /// Stop when the parent process, which has this id, ends; for programs that start a node, so it
