@@ -16,6 +16,7 @@ jobs:
       matrix:
         suite:
           - slow
+          - storage
           - year
           - churn
           - upgrade

@@ -8,6 +8,7 @@ mod churn;
 mod clients;
 mod clocks;
 mod crawl;
+mod damage;
 mod data_directory;
 mod directories;
 mod downloads;

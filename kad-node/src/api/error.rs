@@ -10,6 +10,7 @@ use kad_core::quorum::Reason;
 use kad_core::{ErrorChain, QueryError, RecordError};
 use kad_net::admission::AdmissionError;
 use kad_net::quic::QuicError;
+use kad_store::StoreError;
 
 use super::types::{Code, MissingReplicas, Problem, Replicas};
 use crate::files::directory::DirectoryError;
@@ -249,6 +250,9 @@ impl From<NodeError> for Problem {
                 problem(Code::NotOwner).with_hint("give a TTL with --ttl")
             }
             NodeError::Panicked(_) => problem(Code::Internal),
+            NodeError::Store(ref cause) if matches!(**cause, StoreError::Corrupt { .. }) => {
+                problem(Code::StoreFailed).with_hint("check the disk; 'kad-node status' says more")
+            }
             NodeError::Store(_) => problem(Code::StoreFailed).with_hint(STORE_REMEDY),
             _ => problem(Code::Internal),
         }

@@ -21,6 +21,7 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     ChangedService,
     Collected,
     DeletedSetAside,
+    DroppedDamaged,
     DroppedTombstones,
     Forgotten,
     Forwarded,
@@ -185,6 +186,8 @@ fn operations() -> Vec<Operation> {
             .query::<LeasesQuery>().json::<Leases>(200),
         op("delete /v1/leases/{key}", "endLeases", "Stop republishing the records under a key, which stay until they expire")
             .json::<Leases>(200),
+        op("delete /v1/damaged", "dropDamaged", "Give up the damaged records of this node that no other node can restore")
+            .json::<DroppedDamaged>(200),
         op("get /v1/set-aside", "exportSetAside", "Export the records that a change of network has set aside, as JSON Lines of SetAsideLine")
             .content(200, "application/x-ndjson", binary()),
         op("delete /v1/set-aside", "deleteSetAside", "Delete the records that a change of network has set aside")

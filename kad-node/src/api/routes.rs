@@ -3,6 +3,7 @@
 mod bans;
 mod batches;
 mod browsers;
+mod damaged;
 mod events;
 mod files;
 mod import;
@@ -91,6 +92,7 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/providers/{topic}/watch", get(providers::watch))
         .route("/v1/leases", get(leases::list))
         .route("/v1/leases/{key}", delete(leases::end))
+        .route("/v1/damaged", delete(damaged::drop_all))
         .route("/v1/set-aside", get(set_aside::export).delete(set_aside::delete))
         .route("/v1/services/{service}/tunnel", post(services::connect))
         .route("/v1/services/{service}/forward", post(services::forward))

@@ -1,6 +1,7 @@
 //! `admin`: the commands that an operator rarely needs.
 
 mod crawl;
+mod damaged;
 mod key;
 mod lease;
 mod leave;
@@ -11,6 +12,7 @@ pub(crate) mod token;
 use clap_complete::Shell;
 use serde_json::json;
 
+use crate::cli::arguments::NodeArgs;
 use crate::cli::output::{CommandResult, Output};
 use crate::cli::signals::interruptible;
 use crate::cli::{command, daemon, pairs};
@@ -39,6 +41,14 @@ Example:
 Without its tombstone, a deleted value returns if any store still has it: a forgotten machine that starts again, a \
 restored disk, or a client that republishes it. Choose an age above the longest such absence.")]
     DropTombstones(pairs::TombstonesArgs),
+    /// Give up the damaged records of a running node that no other node can restore
+    #[command(after_help = "\
+Example:
+  kad-node admin drop-damaged
+
+The node restores damaged records by itself. Run this only if 'kad-node status' keeps listing them while all nodes \
+are up. Their leases end, and an older version of such a record may return.")]
+    DropDamaged(NodeArgs),
     /// List the records that a running node republishes, or stop republishing a record
     #[command(subcommand)]
     Lease(lease::Command),
@@ -71,6 +81,7 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
         Command::Export(args) => interruptible(pairs::export(args)).await,
         Command::Import(args) => interruptible(pairs::import(args)).await,
         Command::DropTombstones(args) => interruptible(pairs::drop_tombstones(args)).await,
+        Command::DropDamaged(node) => interruptible(damaged::drop_all(node)).await,
         Command::Lease(command) => interruptible(lease::execute(command)).await,
         Command::SetAside(command) => interruptible(set_aside::execute(command)).await,
         Command::Leave(args) => interruptible(leave::leave(args)).await,

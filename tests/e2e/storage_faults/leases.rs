@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use kad_core::record::{Checked, RecordType};
 use kad_core::{Key, RecordTypeId, UnixTime};
 use kad_node::diagnostics::{HealthProblem, HealthState};
@@ -229,6 +230,9 @@ fn a_record_without_an_intact_replica_is_an_error_until_it_is_dropped() {
         let cluster = Node::builder().network_kind(NetworkKind::Cluster);
         let node = network.start(cluster.store(disk.clone())).await.unwrap();
         node.put(NAME, value(1)).await.unwrap();
+        for number in 0..9 {
+            node.put(number.to_string(), "intact").await.unwrap();
+        }
         disk.stop(&network, &node).await;
         disk.flip(value(1).as_bytes());
         let node = disk.start(&network, &node).await.unwrap();
@@ -241,6 +245,10 @@ fn a_record_without_an_intact_replica_is_an_error_until_it_is_dropped() {
         let health = node.diagnostics().health().await.unwrap();
         assert_eq!(health.state(), HealthState::Degraded);
         assert_eq!(health.problems[0], HealthProblem::Damaged(1));
+
+        let export = node.pairs().local(true).export("").await.unwrap();
+        let lines: Vec<bool> = export.map(|line| line.is_ok()).collect().await;
+        assert_eq!(lines, [&[true; 9][..], &[false]].concat());
 
         assert_eq!(node.local_store().drop_damaged().await.unwrap(), 1);
         assert!(node.get(NAME).await.unwrap().is_none());

@@ -114,8 +114,9 @@ impl Visit {
             Self::Ended { before } | Self::Drop { before, .. } => {
                 entry.never_expires() && read()?.is_some_and(|raw| has_ended(raw, *before))
             }
+            // A damaged value may become readable again, so its tombstone has to stay.
             Self::Check { before, .. } => {
-                !entry.is_tombstone && read()?.is_some_and(|raw| !has_ended(raw, *before))
+                !entry.is_tombstone && read()?.is_none_or(|raw| !has_ended(raw, *before))
             }
         })
     }

@@ -42,6 +42,9 @@ impl LocalStore<'_> {
     /// [`NodeError::Store`] or [`NodeError::Stopped`]. Some records may have been dropped.
     pub async fn drop_damaged(self) -> Result<u64, NodeError> {
         let inner = &self.node.inner;
+        // The writer may not have flagged the damage that the latest reads have found.
+        inner.storage.check_damage();
+        inner.storage.enqueue(|_| Ok(())).await.await?;
         self.node.restore_all().await;
 
         let mut dropped = 0;

@@ -431,3 +431,11 @@ pub(crate) struct PinChange {
     /// Its key; null if changes were missed, so that any pin may have changed.
     pub(crate) key: Option<String>,
 }
+
+/// The result of giving up damaged records.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(crate) struct DroppedDamaged {
+    /// The records that were removed from this node's store.
+    pub(crate) records: u64,
+}

@@ -7,6 +7,7 @@ use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::outcome::QueryStats;
 use kad_core::record::{CLOCK_TOLERANCE, Slot, reissue};
 use kad_core::{Key, Kind, QueryError, Read, UnixTime};
+use kad_store::StoreError;
 
 use super::machines::{ClusterKeys, Machines};
 use super::{ListedPair, PairsError};
@@ -65,6 +66,7 @@ async fn read_confirmed(node: &Node, key: Key) -> Result<Option<ListedPair>, Nod
     Ok(listed(&NewestVersion::new(found, stats), node.now()))
 }
 
+/// The list fails for a damaged pair only at its end, so that all readable pairs can be saved.
 pub(super) fn of_node(node: Node, prefix: Bytes) -> Items {
     let server = PairsServer {
         reader: node.inner.reader.clone(),
@@ -75,17 +77,25 @@ pub(super) fn of_node(node: Node, prefix: Bytes) -> Items {
         last: Page::START,
         keys: Vec::new(),
     };
-    let start = (node, server, Visit::List { prefix }, page);
+    let start = (node, server, Visit::List { prefix }, page, None);
 
-    let items = stream::try_unfold(start, |(node, server, visit, mut page)| async move {
+    let items = stream::try_unfold(start, |state| async move {
+        let (node, server, visit, mut page, mut damage) = state;
         loop {
             while let Some(key) = page.keys.pop() {
-                if let Some(pair) = read_local(&node, key).await? {
-                    return Ok(Some((pair, (node, server, visit, page))));
+                match read_local(&node, key).await {
+                    Ok(Some(pair)) => return Ok(Some((pair, (node, server, visit, page, damage)))),
+                    Ok(None) => {}
+                    Err(NodeError::Store(error))
+                        if matches!(*error, StoreError::Corrupt { .. }) =>
+                    {
+                        damage = Some(NodeError::Store(error));
+                    }
+                    Err(error) => return Err(error.into()),
                 }
             }
             if page.last == Page::END {
-                return Ok(None);
+                return damage.map_or(Ok(None), |error| Err(error.into()));
             }
             page = server.visit(visit.clone(), page.last).await?;
             page.keys.reverse();

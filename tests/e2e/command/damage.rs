@@ -1,0 +1,60 @@
+//! A daemon whose files are deleted or damaged.
+
+use std::fs;
+use std::path::Path;
+
+use nix::sys::signal::Signal;
+
+use crate::command::process::{Daemon, kad_node, path, until};
+
+fn standalone(data: &Path) -> Daemon {
+    Daemon::spawn(kad_node().args(["run", "--data", path(data)]))
+}
+
+#[test]
+fn a_daemon_writes_its_deleted_database_again() {
+    let data = tempfile::tempdir().unwrap();
+    let database = data.path().join("records.redb");
+    let daemon = standalone(data.path());
+    daemon.run(&["put", "before", "Paris"]).text();
+
+    fs::remove_file(&database).unwrap();
+    until("the idle daemon writes its file", || database.exists());
+    fs::remove_file(&database).unwrap();
+    daemon.run(&["put", "after", "Lyon"]).text();
+    daemon.stop(Signal::SIGKILL);
+
+    let daemon = standalone(data.path());
+    assert_eq!(daemon.run(&["get", "before"]).text().trim(), "Paris");
+    assert_eq!(daemon.run(&["get", "after"]).text().trim(), "Lyon");
+}
+
+#[test]
+fn a_pack_that_returns_is_read_again_and_a_lost_pack_can_be_given_up() {
+    let data = tempfile::tempdir().unwrap();
+    let pack = data.path().join("records.redb.bodies/00000000");
+    let away = data.path().join("away");
+    let value = "x".repeat(5000);
+    let daemon = standalone(data.path());
+    daemon.run(&["put", "large", &value]).text();
+    let is_damaged = || {
+        let status = daemon.run(&["status", "--json"]).last_json();
+        status["problems"]
+            .to_string()
+            .contains("1 record is damaged")
+    };
+
+    fs::rename(&pack, &away).unwrap();
+    let error = daemon.run(&["get", "large"]).failure(1);
+    assert!(error.contains("cannot be read"), "{error}");
+    assert!(is_damaged());
+    fs::rename(&away, &pack).unwrap();
+    assert_eq!(daemon.run(&["get", "large"]).text().trim(), value);
+    until("the daemon reads the record again", || !is_damaged());
+
+    fs::remove_file(&pack).unwrap();
+    daemon.run(&["get", "large"]).failure(1);
+    let dropped = daemon.run(&["admin", "drop-damaged"]).text();
+    assert_eq!(dropped.trim(), "dropped 1 damaged record");
+    assert!(!is_damaged());
+}
