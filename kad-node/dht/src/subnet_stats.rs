@@ -17,15 +17,17 @@ const LISTED: usize = 3;
 /// The subnets of one counter. A further subnet replaces the subnet with the smallest total.
 const MAX_SUBNETS: usize = 256;
 
-/// The counters of a subnet are dropped after this time without a change.
+/// An event counts for between half of this time and this time.
 const RETENTION: Duration = Duration::from_secs(3600);
+
+/// The time for which events are added to one [`Sum`].
+const PERIOD: Duration = Duration::from_secs(RETENTION.as_secs() / 2);
 
 /// The subnets (IPv4 /24, IPv6 /48) that cost this node most. Each list has at most three subnets,
 /// with the greatest figure first. Peers without a public address are not listed.
 ///
 /// A busy or distant subnet leads these lists too, so compare the figures before a
-/// [ban](crate::peers::Peers::ban). A subnet leaves the last three lists after an hour without a
-/// further event of that kind.
+/// [ban](crate::peers::Peers::ban). The last three lists cover the last 30 to 60 minutes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopSubnets {
@@ -66,13 +68,29 @@ impl SubnetStats {
 
 /// A sum for each subnet.
 #[derive(Debug, Default)]
-pub(crate) struct Counter(Mutex<BTreeMap<Subnet, Sum>>);
+pub(crate) struct Counter(Mutex<BTreeMap<Subnet, Periods>>);
 
-#[derive(Debug)]
+/// The sums of the latest two periods of a subnet.
+type Periods = [Option<(Instant, Sum)>; 2];
+
+#[derive(Debug, Clone, Copy, Default)]
 struct Sum {
     total: u64,
     events: u64,
-    expiry: Instant,
+}
+
+impl Sum {
+    /// The events of the periods that began within the [`RETENTION`].
+    fn of(periods: &Periods, now: Instant) -> Self {
+        let recent = periods
+            .iter()
+            .flatten()
+            .filter(|(began, _)| now < *began + RETENTION);
+        recent.fold(Self::default(), |all, (_, sum)| Self {
+            total: all.total.saturating_add(sum.total),
+            events: all.events + sum.events,
+        })
+    }
 }
 
 impl Counter {
@@ -82,30 +100,33 @@ impl Counter {
         };
         let now = Instant::now();
         let mut sums = self.0.lock();
-        let previous = sums.remove(&subnet).filter(|sum| sum.expiry > now);
+        let [mut previous, mut latest] = sums.remove(&subnet).unwrap_or_default();
 
         if sums.len() >= MAX_SUBNETS
             && let Some((&smallest, _)) = sums
                 .iter()
-                .min_by_key(|(_, sum)| (sum.expiry > now, sum.total))
+                .min_by_key(|(_, periods)| Sum::of(periods, now).total)
         {
             sums.remove(&smallest);
         }
 
-        let (total, events) = previous.map_or((0, 0), |sum| (sum.total, sum.events));
-        let sum = Sum {
-            total: total.saturating_add(amount),
-            events: events + 1,
-            expiry: now + RETENTION,
-        };
-        sums.insert(subnet, sum);
+        if latest.is_some_and(|(began, _)| now >= began + PERIOD) {
+            previous = latest.take();
+        }
+        let (_, sum) = latest.get_or_insert_with(|| (now, Sum::default()));
+        sum.total = sum.total.saturating_add(amount);
+        sum.events += 1;
+        sums.insert(subnet, [previous, latest]);
     }
 
     fn top<T: Ord + Copy>(&self, figure: impl Fn(&Sum) -> T) -> Vec<(Subnet, T)> {
         let now = Instant::now();
         let sums = self.0.lock();
-        let current = sums.iter().filter(|(_, sum)| sum.expiry > now);
-        greatest(current.map(|(&subnet, sum)| (subnet, figure(sum))))
+        let current = sums
+            .iter()
+            .map(|(&subnet, periods)| (subnet, Sum::of(periods, now)))
+            .filter(|(_, sum)| sum.events > 0);
+        greatest(current.map(|(subnet, sum)| (subnet, figure(&sum))))
     }
 }
 
@@ -209,5 +230,19 @@ mod tests {
 
         tokio::time::sleep(RETENTION).await;
         assert_eq!(counter.top(|sum| sum.total), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_figures_of_an_active_subnet_forget_what_is_older_than_an_hour() {
+        let counter = Counter::default();
+        let address = SocketAddr::from(([11, 0, 0, 1], 4000));
+        let source = Source::of(&Contact::new(NodeId::default(), address));
+        counter.add(source, 1000);
+        for minute in 1..=60 {
+            assert!(counter.top(|sum| sum.total)[0].1 >= 1000, "{minute}");
+            tokio::time::sleep(RETENTION / 60).await;
+            counter.add(source, 1);
+        }
+        assert_eq!(counter.top(|sum| sum.total)[0].1, 31);
     }
 }
