@@ -68,7 +68,7 @@ groups:
           summary: "{{ $labels.instance }} has used over 90 % of its space"
           description: "A full node refuses new data. Raise --max-storage, or add a node."
       - alert: KadNodeDiskFillsUp
-        expr: predict_linear(kad_disk_free_bytes[6h], 3 * 86400) < 0
+        expr: predict_linear(kad_disk_free_bytes[6h], 3 * 86400) < 0 and predict_linear(kad_disk_free_bytes[30m], 3 * 86400) < 0
         for: 1h
         labels:
           severity: warning
