@@ -16,6 +16,7 @@ mod durability;
 mod faults;
 mod files;
 mod forwarding;
+mod handover;
 mod hostile;
 mod identity;
 mod isolation;

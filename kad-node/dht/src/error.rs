@@ -197,6 +197,14 @@ pub enum NodeError {
     /// The node has stopped, or is about to.
     #[error("the node has stopped")]
     Stopped,
+    /// The node has [stopped](crate::Node::shutdown), but its store was temporary, and it could not
+    /// hand all records over. [`Cluster::leave`](crate::cluster::Cluster::leave) has no time limit, and
+    /// keeps the node running if it fails.
+    #[error(
+        "the node has stopped without handing all its records over; give it a data directory, or let \
+         it leave before it stops"
+    )]
+    HandoverIncomplete(Box<crate::ShutdownReport>),
     /// The ban does not apply.
     #[error(transparent)]
     TooManyBans(#[from] TooManyBans),

@@ -422,13 +422,21 @@ impl Node {
     /// other node that will not return should [`leave`](Cluster::leave) first.
     ///
     /// # Errors
-    /// [`NodeError::Stopped`] if it was called before.
+    /// [`NodeError::HandoverIncomplete`] if no other node was found to hold some of those records,
+    /// unless this node was the [last](Handover::was_last_node) of its network. The node has stopped
+    /// all the same. [`NodeError::Stopped`] if it was called before.
     pub async fn shutdown(&self) -> Result<ShutdownReport, NodeError> {
         // Other handles may keep writing, so the wait has a limit.
         let _ = tokio::time::timeout(QUERY_TIMEOUT, self.background_writes_ended()).await;
         let handover = self.hand_over().await;
-        let report = self.stop().await?;
-        Ok(ShutdownReport { handover, ..report })
+        let report = ShutdownReport {
+            handover,
+            ..self.stop().await?
+        };
+        if handover.is_some_and(Handover::has_failed) {
+            return Err(NodeError::HandoverIncomplete(Box::new(report)));
+        }
+        Ok(report)
     }
 
     /// Stops the node without waiting for its writes.

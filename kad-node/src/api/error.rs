@@ -171,6 +171,7 @@ impl From<NodeError> for Problem {
             NodeError::Query(QueryError::TooMany | QueryError::StillJoining)
             | NodeError::NotLeased
             | NodeError::Undecided
+            | NodeError::HandoverIncomplete(_)
             | NodeError::Stopped => problem(Code::Unavailable),
             NodeError::Query(QueryError::NotAdmitted) => problem(Code::NoAnswer).with_hint(
                 "ask the operators of the peers about their bans and their rule for peers",

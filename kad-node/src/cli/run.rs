@@ -157,17 +157,19 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .interruptible(shut_down(
             &node,
             has_left,
-            data.filter(|_| !args.temporary),
+            args.temporary,
+            data,
             external_store::describe(settings),
         ))
         .await?;
     drop(socket_guard);
 
+    let status = last_lines.status;
     let printed = timeout(PRINT_TIMEOUT, first_lines.then(|_| print(last_lines))).await;
     if printed.is_err() {
         tracing::warn!("standard output is blocked, so its last lines are lost");
     }
-    Ok(Output::default())
+    Ok(Output::default().with_status(status))
 }
 
 fn duplicate_key(node: &AppNode) -> Failure {

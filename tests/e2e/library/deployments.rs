@@ -16,7 +16,7 @@ use kad_node::cluster::LeaveError;
 use kad_node::diagnostics::{HealthState, NotReady};
 use kad_node::pairs::PairsError;
 use kad_node::testing::{self, Network};
-use kad_node::{Builder, ModePolicy, NetworkKind, Node};
+use kad_node::{Builder, ModePolicy, NetworkKind, Node, NodeError};
 use kad_store::MemoryBackend;
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
@@ -369,10 +369,39 @@ fn a_temporary_server_reports_the_records_that_it_cannot_hand_over() {
         network.crash(&nodes[1]).await;
 
         let began = network.elapsed();
-        let handover = nodes[0].shutdown().await.unwrap().handover.unwrap();
+        let result = nodes[0].shutdown().await;
+        let Err(NodeError::HandoverIncomplete(report)) = result else {
+            panic!("{result:?}");
+        };
+        let handover = report.handover.unwrap();
         assert_eq!((handover.sent, handover.lost), (0, Some(1)));
         assert!(network.elapsed() < began + Duration::from_secs(8));
+        nodes[0].stopped().await;
     });
+}
+
+#[test]
+fn the_last_temporary_server_of_a_network_stops_without_a_failure() {
+    for kind in KINDS {
+        for is_concurrent in [false, true] {
+            testing::run(1, async |network| {
+                let builder = Node::builder().network_kind(kind).temporary(true);
+                let nodes = start(&network, 5, builder).await;
+                nodes[0].put("key", "value").await.unwrap();
+                if is_concurrent {
+                    for result in join_all(nodes.iter().map(Node::shutdown)).await {
+                        result.unwrap();
+                    }
+                    return;
+                }
+                for (node, number) in nodes.iter().zip(1..) {
+                    let handover = node.shutdown().await.unwrap().handover.unwrap();
+                    assert_eq!(handover.was_last_node, number == 5, "{kind}");
+                    assert_eq!(handover.lost, Some((number == 5).into()), "{kind}");
+                }
+            });
+        }
+    }
 }
 
 #[test]

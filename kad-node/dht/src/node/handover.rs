@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::future::{BoxFuture, Either, maybe_done, select};
 use futures::stream::FuturesUnordered;
 use kad_core::protocol::Space;
-use kad_core::{Command, Contact, Input, QueryError};
+use kad_core::{Command, Contact, Input, Kademlia, QueryError};
 use tokio::time::{sleep, timeout};
 
 use super::Node;
@@ -38,6 +38,16 @@ pub struct Handover {
     /// The records that no remaining node was found to hold. `None` if the time ran out, or the store
     /// failed, before all records were counted.
     pub lost: Option<u64>,
+    /// Whether all other storing nodes had stopped or left in order, or there were none. The records
+    /// then end with their network, which is not a failure.
+    pub was_last_node: bool,
+}
+
+impl Handover {
+    /// Whether a network that goes on may lack records of this node.
+    pub(super) fn has_failed(self) -> bool {
+        self.lost != Some(0) && !self.was_last_node
+    }
 }
 
 impl Node {
@@ -66,6 +76,11 @@ impl Node {
         // Without a count, `lost` shows any failure.
         let _ = timeout(HANDOVER_TIMEOUT, self.reach_majority(&mut lost)).await;
 
+        let was_last_node = engine.inspect(is_last_node).await?;
+        if self.inner.storage.stats().records == 0 {
+            lost = Some(0);
+        }
+
         match lost {
             Some(0) => {}
             // A node that has always been alone is expected to lose its records.
@@ -77,7 +92,11 @@ impl Node {
         }
         let after = engine.inspect(|machine| machine.stats()).await?;
         let sent = after.records_pushed.saturating_sub(before.records_pushed);
-        Ok(Handover { sent, lost })
+        Ok(Handover {
+            sent,
+            lost,
+            was_last_node,
+        })
     }
 
     /// Sends the records to the nodes that answer, and then to the nodes that answer late.
@@ -181,10 +200,7 @@ impl Node {
             let census = repaired.census.filter(|_| repaired.is_complete);
             *lost = census.map(|census| census.only_here).or(*lost);
 
-            let engine = &self.inner.engine;
-            let is_alone = engine
-                .inspect(|machine| machine.table().is_empty() && !machine.is_cut_off())
-                .await?;
+            let is_alone = self.inner.engine.inspect(is_last_node).await?;
             match census {
                 Some(census) if census.sent > 0 => idle_attempts = 0,
                 Some(census) if census.under_replicated == 0 || is_alone => break,
@@ -196,4 +212,8 @@ impl Node {
         }
         Ok(sent)
     }
+}
+
+fn is_last_node(machine: &Kademlia<NodeAddress>) -> bool {
+    !machine.table().contacts().any(|entry| entry.stores) && !machine.is_cut_off()
 }
