@@ -16,9 +16,11 @@
 //! | `timers.rs` | the deadlines of requests, queries and the maintenance |
 //! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for leased records |
 //! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which machines of a cluster count |
+//! | `catch_up.rs` | whether this node has fetched the records that were written without it |
 
 mod admission;
 mod batches;
+mod catch_up;
 mod contacts;
 mod dial_limits;
 mod lookups;
@@ -43,6 +45,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem;
 
+use self::catch_up::CatchUp;
 use self::dial_limits::Dials;
 use self::operations::Operations;
 use self::pongs::OtherKinds;
@@ -94,6 +97,7 @@ pub struct Kademlia<A> {
     operations: Operations<A>,
     next_query: u64,
     join: Join,
+    catch_up: CatchUp,
     membership: Membership,
     requests: Requests<A>,
     /// `None` while no contact is dialled.
@@ -146,6 +150,7 @@ impl<A: Address> Kademlia<A> {
             operations: Operations::new(&config),
             next_query: 0,
             join: Join::default(),
+            catch_up: CatchUp::default(),
             membership: Membership::default(),
             requests: Slab::new(),
             dials: None,
@@ -244,6 +249,11 @@ impl<A: Address> Kademlia<A> {
                 self.scan_for_short_leases();
                 self.repair_urgently();
             }
+            Input::CatchUp => self.hurry_catch_up(),
+            Input::RecordsMissed => {
+                self.catch_up.fall_behind();
+                self.repair_urgently();
+            }
             Input::SetLeaving { is_leaving } => self.set_leaving(is_leaving),
             Input::Forget { id } => self.on_departed(id),
             Input::Exclude { id } => self.exclude(id),
@@ -313,13 +323,15 @@ impl<A: Address> Kademlia<A> {
     /// The counters of this node.
     #[must_use]
     pub fn stats(&self) -> Stats {
+        // The samples of both figures outlast the contacts.
+        let has_contacts = !self.table.is_empty();
         Stats {
             contacts: self.table.len(),
             queries: self.queries.len(),
             in_flight: self.requests.len(),
             pending: self.store_ops.len(),
-            network_size: self.network_size(),
-            clock_offset: self.clock_offset(),
+            network_size: self.network_size().filter(|_| has_contacts),
+            clock_offset: self.clock_offset().filter(|_| has_contacts),
             other_network_kind: self.other_network_kind(),
             ..self.stats_with_running_repair()
         }

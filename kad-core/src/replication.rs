@@ -127,8 +127,6 @@ pub(crate) struct Replication {
     /// The set is bounded because no new region is republished until it is empty. It can hold up to
     /// 1,024 records from each region that was in progress, plus the records from one census.
     pub(crate) outdated: BTreeSet<Slot>,
-    /// Whether any repair has fetched a record, or found a peer with an identical segment.
-    pub(crate) has_repaired: bool,
     /// Whether another repair follows the running one.
     pub(crate) is_repair_requested: bool,
     /// Whether the latest repair has fetched all that it could.
@@ -157,7 +155,6 @@ impl Replication {
             more_due: false,
             scan_after: None,
             outdated: BTreeSet::new(),
-            has_repaired: false,
             is_repair_requested: false,
             has_fetched_all: false,
             has_made_progress: false,

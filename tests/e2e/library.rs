@@ -30,6 +30,7 @@ mod permanence;
 mod providers;
 mod quorums;
 mod quotas;
+mod readiness;
 mod record_types;
 mod refusals;
 mod remote_store;

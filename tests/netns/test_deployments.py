@@ -97,9 +97,10 @@ def test_the_first_pod_and_the_survivors_are_ready(site: Site) -> None:
     pods = [site.pod(f"pod{number}") for number in range(3)]
     for number, pod in enumerate(pods):
         pod.start(*CLUSTER, "--bootstrap", "kad:4000", "--metrics", "127.0.0.1:0", "--api", "127.0.0.1:0")
+        if number == 0:
+            assert pod.probe("readyz") == 503, "the name has no address"
+        site.set_name("kad", *(started.client.address for started in pods[: number + 1]))
         until("the pod is ready", lambda pod=pod: pod.probe("readyz") == 200)
-        # The name lists only the ready pods.
-        site.set_name("kad", *(ready.client.address for ready in pods[: number + 1]))
     first, second, third = pods
     first.wait_for(second.address, third.address)
 

@@ -266,6 +266,8 @@ impl<A: Address> Checked<A> {
             | Input::SetBootstrapNodes { .. }
             | Input::Observed { .. }
             | Input::Repair
+            | Input::CatchUp
+            | Input::RecordsMissed
             | Input::SetLeaving { .. }
             | Input::Forget { .. }
             | Input::Exclude { .. }

@@ -99,6 +99,14 @@ pub enum Input<A> {
     /// has filled its buckets and once in each
     /// [`repair_interval`](crate::Config::repair_interval).
     Repair,
+    /// The application waits until the node has [caught up](crate::Kademlia::has_caught_up), so the
+    /// next repair starts early. Repeating this input adds no work: failed attempts are followed by
+    /// growing pauses.
+    CatchUp,
+    /// The store has lost records, or has refused records during a failure. Starts a
+    /// [repair](Self::Repair), and the node has not [caught up](crate::Kademlia::has_caught_up) until
+    /// it has fetched them.
+    RecordsMissed,
     /// Begins or ends leaving. A leaving node takes no records and counts as no holder, but serves
     /// reads. Its [repairs](Self::Repair) send its records to the nodes that replace it.
     SetLeaving {

@@ -17,7 +17,7 @@ pub struct Stats {
     pub pending: usize,
     /// Whether the node has lost all contacts.
     pub isolated: bool,
-    /// Estimated size of the network now.
+    /// Estimated size of the network now; `None` without contacts.
     pub network_size: Option<NetworkSize>,
     /// Median difference in seconds between the wall clocks of recently pinged contacts and that of
     /// this node; negative if theirs are behind, `None` with too few samples. For information only,

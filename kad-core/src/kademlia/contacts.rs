@@ -103,6 +103,7 @@ impl<A: Address> Kademlia<A> {
         // writes would succeed at the wrong holders.
         if core::mem::take(&mut self.consecutive_failures) >= OUTAGE_FAILURES {
             self.liveness.clear_failed_contacts();
+            self.catch_up.fall_behind();
             self.recovered_at = self.now.monotonic + OUTAGE_AFTERMATH;
         }
 
@@ -166,7 +167,10 @@ impl<A: Address> Kademlia<A> {
             .insert(contact, Liveness::Down { referrers }, until);
         self.consecutive_failures += u32::from(self.is_in_table(contact));
         match self.table.on_failure(self.stale_before(), contact) {
-            RemoveResult::Kept => self.probe(contact.clone()),
+            RemoveResult::Kept => {
+                self.fall_behind_without_majority();
+                self.probe(contact.clone());
+            }
             RemoveResult::Removed { promoted } => self.on_removed(contact.id, promoted),
             RemoveResult::Unknown => self.probe_replacement(contact.id),
         }
@@ -244,6 +248,7 @@ impl<A: Address> Kademlia<A> {
 
     fn on_removed(&mut self, id: NodeId, promoted: Option<Contact<A>>) {
         self.membership.on_absent(id, self.now.monotonic);
+        self.fall_behind_without_majority();
         self.report_removed(id);
         if let Some(promoted) = promoted {
             self.report_added(promoted.clone());

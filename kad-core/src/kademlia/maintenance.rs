@@ -68,7 +68,11 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn set_mode(&mut self, client_mode: bool) {
         let was_holder = self.holder_id().is_some();
         let was_client = core::mem::replace(&mut self.client_mode, client_mode);
-        if was_client == client_mode || self.table.is_empty() {
+        if was_client == client_mode {
+            return;
+        }
+        self.catch_up.fall_behind();
+        if self.table.is_empty() {
             return;
         }
         if !client_mode {

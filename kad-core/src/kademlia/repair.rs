@@ -71,6 +71,7 @@ impl<A: Address> Kademlia<A> {
             return self.restore();
         }
 
+        self.begin_catch_up();
         let mut planner = Planner {
             table: &self.table,
             scratch: &mut self.scratch,
@@ -80,7 +81,11 @@ impl<A: Address> Kademlia<A> {
             kind: self.config.network_kind,
             optional_classes: &self.config.optional_classes,
         };
-        let task = planner.repair(!self.replication.has_repaired);
+        let mut task = planner.repair(!self.catch_up.is_done());
+        if self.catch_up.is_retrying() {
+            // The peers that the earlier attempt has abandoned as slow may be the only holders.
+            task.wait_for_slow_peers();
+        }
         self.start(None, Task::AntiEntropy(task), None);
     }
 
@@ -101,7 +106,7 @@ impl<A: Address> Kademlia<A> {
         self.repair();
     }
 
-    fn is_joining(&self) -> bool {
+    pub(super) fn is_joining(&self) -> bool {
         let is_bootstrap = |query: &Query<A>| matches!(query.task, Task::Bootstrap(_));
         self.maintenance.is_filling() || self.queries.values().any(is_bootstrap)
     }
@@ -138,7 +143,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn repair_after_exclusion(&mut self) {
         let now = self.now.monotonic;
         let earliest = now.after(EXCLUSION_DELAY);
-        let pause = self.config.repair_interval / RETRY_DIVISOR;
+        let pause = self.retry_delay();
         let at = match self.replication.exclusion_repair_at {
             Some(scheduled) if scheduled > now => scheduled,
             Some(previous) => earliest.max(previous.after(pause)),
@@ -164,7 +169,7 @@ impl<A: Address> Kademlia<A> {
             self.join.records = Records::Fetched;
         }
 
-        self.replication.has_repaired |= task.is_useful();
+        self.end_catch_up(task);
         self.replication.has_fetched_all = task.is_complete();
         self.replication.has_made_progress = task.transferred() > 0;
         self.stats.records_pulled += task.transferred();
@@ -280,11 +285,15 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
+    pub(super) fn retry_delay(&self) -> Duration {
+        self.config.repair_interval / RETRY_DIVISOR
+    }
+
     /// Returns the delay before an incomplete repair is retried. A fetch that was interrupted while
     /// making progress resumes with exponential backoff. Any other repair waits for the full retry
     /// delay.
     fn next_retry_delay(&mut self) -> Duration {
-        let longest = self.config.repair_interval / RETRY_DIVISOR;
+        let longest = self.retry_delay();
         let replication = &mut self.replication;
         if replication.has_fetched_all || !replication.has_made_progress {
             return longest;
@@ -302,6 +311,8 @@ impl<A: Address> Kademlia<A> {
         if core::mem::replace(&mut self.is_leaving, is_leaving) == is_leaving {
             return;
         }
+
+        self.catch_up.fall_behind();
 
         // Finishing the fetch phase can start a census, so loop until no repair query is left.
         while let Some(repair) = self.queries.find(Query::is_repair) {

@@ -282,7 +282,11 @@ impl<A: Address> Kademlia<A> {
     /// network. Its writes then fail unless they ask for a quorum of 1.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        !self.table.contacts().any(|entry| entry.stores) && self.absence().is_some()
+        !self.has_storing_contact() && self.absence().is_some()
+    }
+
+    pub(super) fn has_storing_contact(&self) -> bool {
+        self.table.contacts().any(|entry| entry.stores)
     }
 
     /// Whether a majority of the storing nodes is reachable (a majority of k, if there are more
@@ -290,15 +294,20 @@ impl<A: Address> Kademlia<A> {
     /// contact, and sends nothing.
     #[must_use]
     pub fn has_majority(&self) -> bool {
-        let storing = || self.table.contacts().filter(|entry| entry.stores);
-        let alive = storing().filter(|entry| entry.failures == 0).count();
+        let storing = self.table.contacts().filter(|entry| entry.stores);
+        let alive = storing.filter(|entry| entry.failures == 0).count();
         if alive == 0 && self.absence().is_some() {
             return false;
         }
+        self.is_majority(alive)
+    }
 
+    /// Whether this node and this number of storing peers are a [majority](Self::has_majority).
+    pub(super) fn is_majority(&self, peers: usize) -> bool {
+        let storing = self.table.contacts().filter(|entry| entry.stores).count();
         let local = usize::from(self.holder_id().is_some());
-        let nodes = self.count_for_quorums().max(storing().count() + local);
-        alive + local >= majority(nodes.min(self.config.k))
+        let nodes = self.count_for_quorums().max(storing + local);
+        peers + local >= majority(nodes.min(self.config.k))
     }
 
     /// Whether this node has no contact, or too few live contacts for a majority.

@@ -66,8 +66,8 @@ pub(crate) struct AntiEntropy<A> {
     rounds: VecDeque<VecDeque<Assignment<A>>>,
     /// Whether to run all of `rounds`, even after a round that finds nothing to fetch.
     is_thorough: bool,
-    /// Fallback rounds, which run only as long as no record has been transferred.
-    spare: VecDeque<VecDeque<Assignment<A>>>,
+    /// Whether a peer that is much slower than the other peers is abandoned.
+    abandons_slow_peers: bool,
     /// For each prefix, the peers to fall back on if a peer does not support a segment's kind.
     substitutes: BTreeMap<Prefix, Vec<Contact<A>>>,
     /// Pending assignments to `substitutes`. They start before any assignment in `rounds`.
@@ -88,6 +88,10 @@ pub(crate) struct AntiEntropy<A> {
     /// For each segment, the largest amount by which a peer's record count exceeded the local
     /// count.
     surplus: BTreeMap<Segment, u32>,
+    /// For each segment, the local record count at its first comparison.
+    held: BTreeMap<Segment, u32>,
+    /// Sessions that have compared all of their parts, and have left no record to another session.
+    exhausted: usize,
     /// Whether a session has compared all of its parts.
     has_completed: bool,
     /// Whether a session has ended early because its peer or the local store failed.
@@ -105,6 +109,8 @@ struct Session<A> {
     /// Requests since the latest record.
     idle_requests: usize,
     has_transferred: bool,
+    /// Whether it has left records to another session, which may then fail to deliver them.
+    has_skipped: bool,
     /// Parts to compare, with the fingerprint of the peer if it is known.
     uncompared: Vec<(Segment, Option<Fingerprint>)>,
     /// Parts of which the peer has listed its record hashes, ascending.
@@ -133,10 +139,10 @@ enum State {
     /// The response contained none of the requested records, so the local store is asked again
     /// which are missing. The driver may have filtered out records that it does not accept, and it
     /// then stops reporting them as missing.
-    Unanswered(Segment, Vec<u128>),
-    /// The local store is checking the unanswered records again. The fetch continues only if fewer
-    /// than this number are still missing, which guarantees progress.
-    SearchingAgain(Segment, usize),
+    Unanswered(Fetching),
+    /// The local store is checking the unanswered records again. If all are still missing, the peer
+    /// has replaced or removed them, and the fetch continues without them.
+    SearchingAgain(Fetching),
     /// These records are fetched next.
     ReadyToFetch(Segment, Vec<u128>),
     /// A FETCH is in flight.
@@ -169,13 +175,15 @@ impl<A: Address> AntiEntropy<A> {
         Self {
             kind,
             surplus: segments.map(|&segment| (segment, 0)).collect(),
+            held: BTreeMap::new(),
+            exhausted: 0,
             has_completed: false,
             has_failed: false,
             was_interrupted: false,
             is_full: false,
             rounds: rounds.into_iter().map(VecDeque::from).collect(),
             is_thorough: thorough,
-            spare: VecDeque::new(),
+            abandons_slow_peers: kind == NetworkKind::Open,
             substitutes: BTreeMap::new(),
             substitutions: VecDeque::new(),
             assigned: BTreeSet::new(),
@@ -193,11 +201,9 @@ impl<A: Address> AntiEntropy<A> {
         Self::new(NetworkKind::Cluster, vec![Vec::from_iter(round)], true)
     }
 
-    /// Adds rounds that run only if the earlier rounds transfer no record: their peers may all lie,
-    /// or have no records.
-    pub(crate) fn or_else(self, rounds: Vec<Vec<Assignment<A>>>) -> Self {
-        let spare = rounds.into_iter().map(VecDeque::from).collect();
-        Self { spare, ..self }
+    /// Lets each peer take until [`IDLE_TIMEOUT`], however fast the other peers are.
+    pub(crate) const fn wait_for_slow_peers(&mut self) {
+        self.abandons_slow_peers = false;
     }
 
     /// Sets the peers that replace a peer which does not know the kind of a segment.
@@ -267,12 +273,11 @@ impl<A: Address> AntiEntropy<A> {
             return 0;
         }
 
-        let surplus: u64 = self.surplus.values().copied().map(u64::from).sum();
         let is_fetching = self
             .sessions
             .iter()
             .any(|session| session.incoming().is_some());
-        surplus
+        sum(&self.surplus)
             .saturating_sub(self.transferred)
             .max((is_fetching || self.is_full).into())
     }
@@ -290,9 +295,27 @@ impl<A: Address> AntiEntropy<A> {
         self.transferred
     }
 
-    /// Whether any peer delivered records or confirmed that a segment is identical.
-    pub(crate) const fn is_useful(&self) -> bool {
-        self.transferred > 0 || self.confirmed
+    /// Whether the task has ended, has had a peer, and has fetched what each of its peers holds.
+    pub(crate) const fn has_compared_with_all(&self) -> bool {
+        self.sessions.is_empty() && self.has_completed && !self.has_failed
+    }
+
+    /// The number of peers whose records have all been fetched, whatever became of other sessions.
+    pub(crate) const fn exhausted_peers(&self) -> usize {
+        self.exhausted
+    }
+
+    /// Whether a peer has delivered only a part of its records. A stranger does not count, as it can
+    /// make up records without end.
+    pub(crate) fn has_left_records_at_trusted_peer(&self) -> bool {
+        let is_delivering = self.sessions.iter().any(|session| session.has_transferred);
+        self.kind.is_trusted() && (self.was_interrupted || is_delivering)
+    }
+
+    /// Whether a trusted peer had more than twice the records of this node, and they are arriving.
+    /// Writes that are in flight do not explain such a difference.
+    pub(crate) fn was_far_behind(&self) -> bool {
+        self.kind.is_trusted() && self.transferred > 0 && sum(&self.surplus) > sum(&self.held)
     }
 
     /// Returns the next peer to compare with and its segments, or `None` if no session should start
@@ -303,9 +326,6 @@ impl<A: Address> AntiEntropy<A> {
         }
 
         loop {
-            if self.rounds.is_empty() && self.transferred == 0 {
-                self.rounds.extend(self.spare.pop_front());
-            }
             if let Some((peer, mut segments)) = self.rounds.front_mut()?.pop_front() {
                 // The peer may have been a substitute for some of these segments.
                 segments.retain(|&segment| {
@@ -368,9 +388,13 @@ impl<A: Address> AntiEntropy<A> {
                             self.sessions[index].ask(state, Request::Fetch { segment, marks }),
                         );
                     }
+                    self.sessions[index].has_skipped = true;
                 }
-                State::Unanswered(segment, marks) if is_free => {
-                    session.state = State::SearchingAgain(segment, marks.len());
+                State::Unanswered(fetching) if is_free => {
+                    let segment = fetching.segment;
+                    let mut marks = [&fetching.asked[..], &fetching.rest].concat();
+                    marks.sort_unstable();
+                    session.state = State::SearchingAgain(fetching);
                     self.storing = Some(session.peer.id);
                     return Some(QueryAction::Store(StoreOp::Missing { segment, marks }));
                 }
@@ -423,6 +447,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
             for session in self.sessions.extract_if(.., has_ended) {
                 let has_failed = matches!(session.state, State::Failed);
                 self.has_completed |= !has_failed;
+                self.exhausted += usize::from(!has_failed && !session.has_skipped);
                 self.has_failed |= has_failed;
                 self.was_interrupted |= has_failed && session.has_transferred;
             }
@@ -448,6 +473,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                         if let Some(surplus) = self.surplus.get_mut(segment) {
                             *surplus =
                                 (*surplus).max(count_of(difference).saturating_sub(own.count));
+                            self.held.entry(*segment).or_insert(own.count);
                             if *difference == Difference::UnknownKind
                                 && segment.replicas.optional_kind().is_some()
                             {
@@ -485,7 +511,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     /// Peers are replaceable only in an open network. In a trusted network, any peer may be the
     /// only holder of a record.
     fn can_replace_peer(&self, _: NodeId, _: Option<&Lookup<A>>) -> bool {
-        self.kind == NetworkKind::Open
+        self.abandons_slow_peers
     }
 
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
@@ -524,10 +550,18 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
             (State::Searching(segment), StoreReply::Missing(marks)) if !marks.is_empty() => {
                 State::ReadyToFetch(segment, marks)
             }
-            (State::SearchingAgain(segment, before), StoreReply::Missing(marks))
-                if (1..before).contains(&marks.len()) && !session.is_idle =>
+            (State::SearchingAgain(fetching), StoreReply::Missing(mut marks))
+                if !session.is_idle =>
             {
-                State::ReadyToFetch(segment, marks)
+                // Each FETCH must leave fewer records, so that the session ends.
+                if marks.len() >= fetching.asked.len() + fetching.rest.len() {
+                    marks = fetching.rest;
+                }
+                if marks.is_empty() {
+                    State::Idle
+                } else {
+                    State::ReadyToFetch(fetching.segment, marks)
+                }
             }
             (State::Searching(_) | State::SearchingAgain(..), StoreReply::Missing(_)) => {
                 State::Idle
@@ -563,6 +597,7 @@ impl<A: Clone> Session<A> {
             peer,
             idle_requests: 0,
             has_transferred: false,
+            has_skipped: false,
             uncompared: segments
                 .into_iter()
                 .map(|segment| (segment, None))
@@ -612,9 +647,7 @@ impl<A: Clone> Session<A> {
         );
 
         if records.is_empty() {
-            missing.extend(fetching.rest);
-            missing.sort_unstable();
-            self.state = State::Unanswered(fetching.segment, missing);
+            self.state = State::Unanswered(fetching);
             return;
         }
 
@@ -689,6 +722,10 @@ fn count_of(difference: &Difference) -> u32 {
             .iter()
             .fold(0, |sum, part| sum.saturating_add(part.count)),
     }
+}
+
+fn sum(counts: &BTreeMap<Segment, u32>) -> u64 {
+    counts.values().copied().map(u64::from).sum()
 }
 
 fn count(verdicts: &[Verdict], wanted: Verdict) -> usize {

@@ -59,8 +59,8 @@ impl<A: Address> Planner<'_, A> {
             .collect()
     }
 
-    /// Plans the fetch phase of a repair. A `thorough` repair tries up to k holders per segment,
-    /// because the first peers of a new node may lie or have no records themselves.
+    /// Plans the fetch phase of a repair. A `thorough` repair asks up to k holders per segment,
+    /// because the first peers of a new node may lie, or be new themselves and have only a few records.
     pub(crate) fn repair(&mut self, thorough: bool) -> AntiEntropy<A> {
         let segments = self.responsibilities();
         let mut chosen = BTreeSet::new();
@@ -79,12 +79,10 @@ impl<A: Address> Planner<'_, A> {
         let contacts = self.table.contacts().map(|entry| entry.contact);
         let is_wide = holders::count(contacts, self.kind) < self.table.len();
 
-        let mut rounds: Vec<_> = (0..count)
+        let rounds = (0..count)
             .map(|_| self.round(&segments, &mut chosen, is_wide))
             .collect();
-        let spare = rounds.split_off(REPAIR_PEERS);
         AntiEntropy::new(self.kind, rounds, thorough || is_wide)
-            .or_else(spare)
             .with_substitutes(self.substitutes(&segments))
     }
 

@@ -670,13 +670,15 @@ impl Driven {
                 self.now.unix = UnixTime::from_secs(far);
                 return Vec::new();
             }
-            11 => match choices.below(5) {
+            11 => match choices.below(7) {
                 0 => Input::Repair,
                 1 => Input::SetLeaving {
                     is_leaving: choices.below(2) == 0,
                 },
                 2 => Input::Forget { id: choices.id() },
                 3 => Input::Exclude { id: choices.id() },
+                4 => Input::CatchUp,
+                5 => Input::RecordsMissed,
                 _ => Input::SetMode {
                     client_mode: choices.below(2) == 0,
                 },

@@ -7,7 +7,7 @@ use kad_node::net::ConnectionError;
 use kad_node::{Apps, Node, Protocol, testing};
 use tokio::time::timeout;
 
-use crate::support::apps::StartApp as _;
+use crate::support::apps::{StartApp as _, app};
 use crate::support::members::{authority, join_file, network};
 use crate::support::{MINUTE, has_contact, replicas};
 
@@ -93,5 +93,34 @@ fn members_refuse_strangers_and_a_revoked_member_on_another_transport() {
             .await
             .unwrap();
         assert_eq!(replicas(&nodes, stored.key).await, 3);
+    });
+}
+
+#[test]
+fn a_member_with_a_new_disk_is_ready_only_once_it_has_the_list_of_members() {
+    testing::run(2, async |network| {
+        network.set_latency(Duration::from_millis(30)..=Duration::from_millis(70));
+        let member = |name, has_other_members| {
+            let mut file = join_file(name, true);
+            file.has_other_members = has_other_members;
+            Apps::new().membership(file).attach(Node::builder())
+        };
+        let server = network.start_app(member("server", false)).await.unwrap();
+        server.diagnostics().ready().await.unwrap();
+        network.start_app(member("home", true)).await.unwrap();
+        network.sleep(MINUTE).await;
+        server.diagnostics().ready().await.unwrap();
+
+        // The first member has no bootstrap node, and waits until the other member contacts it.
+        let new = network.spawn_at(network.address(&server), member("server", true));
+        let new = app(new.await.unwrap());
+        new.joined().await.unwrap_err();
+        let ready = async {
+            while new.diagnostics().ready().await.is_err() {
+                network.sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(MINUTE, ready).await.unwrap();
+        assert_eq!(new.members().certificates().len(), 2);
     });
 }

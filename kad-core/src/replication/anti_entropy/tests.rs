@@ -145,6 +145,40 @@ fn fetching_continues_for_as_long_as_a_peer_sends_records() {
 }
 
 #[test]
+fn records_that_the_peer_has_replaced_since_its_listing_hide_no_other_records() {
+    let mut all = records(30);
+    all.sort_unstable_by_key(|record| record.mark());
+    let (replaced, held) = all.split_at(10);
+    let round = vec![(LEFT, vec![Prefix::ALL.into()])];
+    let mut task = AntiEntropy::new(NetworkKind::Cluster, vec![round], true);
+    loop {
+        match task.next(None, true) {
+            QueryAction::Store(StoreOp::Summarize { .. }) => {
+                task.on_store_reply(StoreReply::Summaries(vec![Fingerprint::default()]));
+            }
+            QueryAction::Store(StoreOp::Missing { marks, .. }) => {
+                task.on_store_reply(StoreReply::Missing(marks));
+            }
+            QueryAction::Ask(peer, Request::Compare { .. }) => {
+                task.on_compared(peer.id, vec![Difference::Listed(marks(&all))]);
+            }
+            // The records are so large that a response has one.
+            QueryAction::Ask(peer, Request::Fetch { marks, .. }) => {
+                let first = held.iter().find(|record| marks.contains(&record.mark()));
+                task.on_fetched(peer.id, Vec::from_iter(first.cloned()));
+            }
+            QueryAction::PutOthers { .. } => {
+                task.on_store_reply(StoreReply::Put(vec![Verdict::Stored]));
+            }
+            QueryAction::Finish => break,
+            other => panic!("{other:?}"),
+        }
+    }
+    assert_eq!(task.transferred(), (all.len() - replaced.len()) as u64);
+    assert!(task.has_compared_with_all());
+}
+
+#[test]
 fn peers_that_report_differences_but_send_no_records_are_replaced() {
     /// An honest peer behind six that say for ever that all parts differ, a second after each
     /// request.
@@ -154,8 +188,7 @@ fn peers_that_report_differences_but_send_no_records_are_replaced() {
         let peer = Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), n);
         vec![(peer, vec![Prefix::ALL.into()])]
     };
-    let mut task = AntiEntropy::new(NetworkKind::Open, (1..4).map(round).collect(), true)
-        .or_else((4..=HONEST).map(round).collect());
+    let mut task = AntiEntropy::new(NetworkKind::Open, (1..=HONEST).map(round).collect(), true);
     let different = Fingerprint {
         count: 100,
         ..sum(&all)
@@ -231,6 +264,6 @@ fn a_repair_asks_the_next_peer_until_one_has_the_same_records() {
             }
         }
         assert_eq!(asked, expected);
-        assert_eq!(task.is_useful(), same < 4);
+        assert_eq!(task.is_complete(), same < 4);
     }
 }

@@ -182,6 +182,18 @@ impl Application for State {
         Box::pin(async move { node.shared().check_has_met_members().await })
     }
 
+    fn has_caught_up<'a>(&'a self, node: &'a Node) -> HookFuture<'a, bool> {
+        let node = AppNode::attached(node.clone());
+        Box::pin(async move {
+            if !node.members().is_isolated() {
+                return Ok(true);
+            }
+            // The other members may all be clients, with which this node cannot compare.
+            let is_alone = node.peers().contacts().await?.is_empty();
+            Ok(is_alone && node.shared().check_has_met_members().await.is_ok())
+        })
+    }
+
     fn before_leave<'a>(&'a self, node: &'a Node) -> HookFuture<'a, ()> {
         let node = AppNode::attached(node.clone());
         Box::pin(async move {

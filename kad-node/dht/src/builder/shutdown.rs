@@ -130,7 +130,8 @@ impl Supervisor {
     async fn repair_after_recoveries(&self) -> Infallible {
         let mut recoveries = self.storage.recoveries();
         while recoveries.changed().await.is_ok() {
-            let _ = self.engine.send(DriverCommand::Input(Input::Repair)).await;
+            let missed = DriverCommand::Input(Input::RecordsMissed);
+            let _ = self.engine.send(missed).await;
         }
         pending().await
     }

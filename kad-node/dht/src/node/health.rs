@@ -354,7 +354,9 @@ impl Diagnostics<'_> {
         if problems.is_empty() {
             problems.extend(last_resort?.map(HealthProblem::Application));
         }
-        if problems.is_empty() && !(is_complete && has_joined) {
+        if problems.is_empty()
+            && !(is_complete && has_joined && self.ready_within(QUICK_REPAIR).await.is_ok())
+        {
             problems.push(HealthProblem::Incomplete);
         }
 

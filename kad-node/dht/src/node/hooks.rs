@@ -28,6 +28,11 @@ pub trait Application: StoreHooks + Any {
         Box::pin(ready(Ok(())))
     }
 
+    /// Whether the application has fetched its state from the peers. The node is not ready before.
+    fn has_caught_up<'a>(&'a self, node: &'a Node) -> HookFuture<'a, bool> {
+        Box::pin(ready(Ok(true)))
+    }
+
     /// Keeps the node from leaving, after it has handed over its records.
     fn before_leave<'a>(&'a self, node: &'a Node) -> HookFuture<'a, ()> {
         Box::pin(ready(Ok(())))

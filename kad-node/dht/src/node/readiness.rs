@@ -1,13 +1,23 @@
-//! Whether a node can serve reads and writes now. Unlike its health, this asks no peer.
+//! Whether a node can serve reads and writes now, and has its records. Unlike a health check, the
+//! check of a ready node asks no peer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use kad_core::Input;
 use kad_store::StoreError;
+use tokio::time::{Instant, sleep};
 
 use super::Diagnostics;
 use crate::JoinError;
 use crate::diagnostics::JoinState;
-use crate::peer::{PeerError, PeerErrorKind};
+
+/// How long a check waits for a fetch, which mostly finds nothing missing. A probe of Kubernetes times
+/// out after 1 s.
+const QUICK_FETCH: Duration = Duration::from_millis(500);
+
+/// The interval at which a check looks whether that fetch has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a node is not [ready](Diagnostics::ready).
 #[derive(Debug, Clone, thiserror::Error)]
@@ -22,6 +32,9 @@ pub enum NotReady {
     /// Fewer than a majority of the storing nodes answer.
     #[error("too few storing nodes answer for a quorum")]
     NoQuorum,
+    /// The node may lack records that it should hold.
+    #[error("the node has yet to fetch its records")]
+    Fetching,
     /// The store fails.
     #[error("the store fails")]
     Store(#[source] Arc<StoreError>),
@@ -31,50 +44,79 @@ pub enum NotReady {
 }
 
 impl Diagnostics<'_> {
-    /// Checks that the node should get requests: it has joined or is the first node, its store works,
-    /// and a majority of the storing nodes has answered their latest requests. A node that is
+    /// Checks that the node should get requests, and that the next node may be restarted or replaced:
+    /// it has joined or is the first node, its store works, a majority of the storing nodes has answered
+    /// their latest requests, and it has its records. A node that is
     /// [degraded](super::HealthState::Degraded) or full can be ready.
     ///
-    /// A new node whose bootstrap names have no address counts as the first node, as a DNS name may
-    /// list only the ready nodes. Its writes fail until the names have addresses. While the node has
-    /// not joined, a call ends the pause before its next attempt.
+    /// A storing node has its records once it has compared its store with the other holders, and has
+    /// fetched what was missing. It does so after each start, and after it has been without a majority
+    /// or its store has failed. If nothing is missing, that takes a few round trips. A client has
+    /// nothing to fetch.
+    ///
+    /// While the node is not ready, a call hurries its next attempt to join or to fetch, and waits up
+    /// to 0.5 s for a fetch.
     ///
     /// # Errors
     /// [`NotReady`].
     pub async fn ready(self) -> Result<(), NotReady> {
+        self.ready_within(QUICK_FETCH).await
+    }
+
+    /// Like [`ready`](Self::ready), with another limit on the wait for a fetch.
+    pub(super) async fn ready_within(self, limit: Duration) -> Result<(), NotReady> {
+        let deadline = Instant::now() + limit;
+        let mut result = self.check_ready().await;
+        while matches!(result, Err(NotReady::Fetching)) && Instant::now() < deadline {
+            let hurried = self.node.inner.engine.feed(Input::CatchUp).await;
+            hurried.map_err(|_| NotReady::Stopping)?;
+            sleep(POLL_INTERVAL).await;
+            result = self.check_ready().await;
+        }
+        result
+    }
+
+    async fn check_ready(self) -> Result<(), NotReady> {
         let node = self.node;
         if let Some(error) = node.local_store().error() {
             return Err(NotReady::Store(error));
         }
+
+        // Read before the state machine, which would otherwise be seen as it was before the join.
+        let join_state = node.join_state();
         let engine = &node.inner.engine;
-        let state = engine.inspect(|machine| (machine.is_leaving(), machine.has_majority()));
-        let Ok((false, has_majority)) = state.await else {
+        let state = engine.inspect(|machine| {
+            (
+                machine.is_leaving(),
+                machine.has_majority(),
+                machine.has_caught_up(),
+            )
+        });
+        let Ok((false, has_majority, has_caught_up)) = state.await else {
             return Err(NotReady::Stopping);
         };
 
-        match node.join_state() {
-            JoinState::Joining => Err(NotReady::Joining),
-            _ if has_majority => Ok(()),
+        match join_state {
+            JoinState::Joining => return Err(NotReady::Joining),
+            _ if has_majority => {}
             JoinState::Failed(error) => {
                 engine.needs_peers.notify_waiters();
-                if node.is_storing() && is_first_node(&error) {
-                    Ok(())
-                } else {
-                    Err(NotReady::NotJoined(error))
-                }
+                return Err(NotReady::NotJoined(error));
             }
-            JoinState::Joined | JoinState::Alone => Err(NotReady::NoQuorum),
+            JoinState::Joined | JoinState::Alone => return Err(NotReady::NoQuorum),
         }
-    }
-}
 
-/// Whether the node remembers no contact, and no bootstrap name leads to another node.
-fn is_first_node(error: &JoinError) -> bool {
-    let names_no_peer = |error: &PeerError| {
-        matches!(
-            error.kind,
-            PeerErrorKind::Unresolved(_) | PeerErrorKind::ThisNode
-        )
-    };
-    matches!(error, JoinError::Unreachable { bootstrap, lookup: None } if bootstrap.iter().all(names_no_peer))
+        // Records whose bodies were lost still look present in a comparison.
+        if !has_caught_up || node.inner.storage.stats().lost > 0 {
+            return Err(NotReady::Fetching);
+        }
+        for application in &node.inner.applications {
+            match application.has_caught_up(node).await {
+                Ok(true) => {}
+                Ok(false) => return Err(NotReady::Fetching),
+                Err(_) => return Err(NotReady::Stopping),
+            }
+        }
+        Ok(())
+    }
 }

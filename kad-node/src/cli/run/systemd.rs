@@ -45,8 +45,9 @@ impl StartGuard {
     }
 }
 
-/// Reports readiness, and then feeds the watchdog each time the driver has answered. Neither
-/// depends on peers: the first node has none, and a restart does not repair a network.
+/// Reports that the node has started, and then feeds the watchdog each time the driver has answered.
+/// Unlike `/readyz`, neither depends on peers: a boot must not wait for other machines, and a restart
+/// does not repair a network.
 pub(super) async fn report_running(node: Node) {
     notify("READY=1");
     while node.peers().contacts().await.is_ok() {
