@@ -2,13 +2,14 @@
 
 mod health;
 mod network;
+mod recent;
 mod set_aside;
 
 use bytesize::ByteSize;
 use kad_core::record::MAX_RECORD;
 use kad_net::WireAddress as _;
 
-pub(super) use self::health::HealthCache;
+pub(super) use self::recent::HealthCache;
 use super::Api;
 use super::types::{
     Contact, Health, HealthState, IgnoredAddress, Membership, Mode, NetworkKind, Status, Storage,

@@ -53,6 +53,7 @@ impl Peers<'_> {
                         contact: entry.contact.clone(),
                         rtt: entry.rtt,
                         failures: entry.failures,
+                        stores: entry.stores,
                         metadata: gate.metadata(entry.contact.id),
                     })
                     .collect()

@@ -34,6 +34,8 @@ pub struct PeerInfo {
     pub rtt: Option<Duration>,
     /// The requests that have failed since its last answer.
     pub failures: u8,
+    /// Whether the peer stores records for others.
+    pub stores: bool,
     /// Its [metadata](crate::Builder::metadata), if it has introduced itself.
     pub metadata: Option<Bytes>,
 }

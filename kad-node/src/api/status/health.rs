@@ -1,11 +1,5 @@
 //! The health of a running node, with a remedy for each problem.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use tokio::sync::{Mutex, watch};
-use tokio::time::timeout;
-
 use crate::api::Api;
 use crate::api::error::{STORE_REMEDY, join_remedy};
 use crate::api::types::{Health, HealthState, Timestamp};
@@ -14,45 +8,10 @@ use crate::files::pins::PinProblem;
 use crate::members::MemberProblem;
 use crate::{NetworkKind, NodeError};
 
-/// How long metrics and events reuse a health check in a cluster.
-const MAX_AGE: Duration = Duration::from_secs(60);
-
-/// The limit in an open network, where a comparison takes many lookups.
-const MAX_AGE_IN_OPEN_NETWORK: Duration = Duration::from_secs(600);
-
-/// A check that has found the node healthy is reused for this many times its duration, up to the limit
-/// in an open network. A check of many pins takes seconds, and megabytes of traffic.
-const REUSE_FACTOR: u32 = 100;
-
-/// How long metrics and events wait for a new health check before they use the last one.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The latest health check of a node.
-#[derive(Default)]
-pub(crate) struct HealthCache {
-    /// Its result, and the time until which it is reused.
-    latest: watch::Sender<Option<(Health, Instant)>>,
-    refreshing: Arc<Mutex<()>>,
-}
-
 impl Api {
-    /// Runs a fresh health check, adds a remedy to each problem, and caches the result.
-    pub(crate) async fn check_health(&self) -> Result<Health, NodeError> {
-        let began = Instant::now();
+    /// Runs a health check, and adds a remedy to each problem.
+    pub(super) async fn describe_health(&self) -> Result<Health, NodeError> {
         let mut health = self.node.diagnostics().health().await?;
-
-        // Decide how long to cache the result. A healthy result is kept longer if the check was
-        // slow.
-        let max_age = match self.node.diagnostics().network_kind() {
-            NetworkKind::Open => MAX_AGE_IN_OPEN_NETWORK,
-            _ if health.problems.is_empty() => {
-                (began.elapsed() * REUSE_FACTOR).clamp(MAX_AGE, MAX_AGE_IN_OPEN_NETWORK)
-            }
-            NetworkKind::Cluster | NetworkKind::Private => MAX_AGE,
-        };
-
-        // Health changes quickly after startup, so never cache for longer than the uptime.
-        let max_age = max_age.min(self.shared.started.elapsed());
 
         // List unreadable files first. The sort is stable, so the other problems keep their order.
         if health.state() == crate::diagnostics::HealthState::Degraded {
@@ -96,7 +55,7 @@ impl Api {
             }
         }
 
-        let health = Health {
+        Ok(Health {
             health: match health.state() {
                 crate::diagnostics::HealthState::Healthy => HealthState::Healthy,
                 crate::diagnostics::HealthState::Degraded => HealthState::Degraded,
@@ -110,35 +69,7 @@ impl Api {
             unreadable_pins,
             incomplete_pins,
             unreachable,
-        };
-
-        self.shared
-            .health
-            .latest
-            .send_replace(Some((health.clone(), Instant::now() + max_age)));
-        Ok(health)
-    }
-
-    /// The latest health check, after a short wait for a new one if it is too old. `None` until the
-    /// first one has ended.
-    pub(crate) async fn recent_health(&self) -> Option<Health> {
-        let mut latest = self.shared.health.latest.subscribe();
-        let is_recent = latest
-            .borrow()
-            .as_ref()
-            .is_some_and(|(_, reuse_until)| *reuse_until > Instant::now());
-        if !is_recent {
-            if let Ok(refreshing) = self.shared.health.refreshing.clone().try_lock_owned() {
-                let api = self.clone();
-                tokio::spawn(async move {
-                    // It fails only if the node stops.
-                    let _ = api.check_health().await;
-                    drop(refreshing);
-                });
-            }
-            let _ = timeout(REFRESH_TIMEOUT, latest.changed()).await;
-        }
-        latest.borrow().clone().map(|(health, _)| health)
+        })
     }
 
     fn remedy(&self, problem: &HealthProblem, is_alone: bool, has_unreachable: bool) -> String {
