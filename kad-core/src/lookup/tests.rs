@@ -58,22 +58,24 @@ fn a_failed_peer_is_asked_again_at_a_new_address_only() {
 
 #[test]
 fn no_id_is_asked_at_more_than_three_addresses() {
-    let mut lookup = lookup(4, nodes(1..2).chain(nodes(50..70)));
-    let mut tries = 0;
-    for liar in 50..70 {
-        let mut waiting = asked(&mut lookup);
-        tries += waiting.iter().filter(|&&id| id == 1).count();
-        // Each peer returns a different address for node 1, and none of the addresses answers.
-        let lies = (0..32).map(|lie| Contact::new(node(1).id, 1000 + 100 * liar as u32 + lie));
-        if waiting.contains(&liar) {
-            lookup.on_response(&node(liar), lies);
-        }
-        waiting.retain(|&id| id == 1);
-        for _ in waiting {
-            lookup.on_failure(node(1).id);
+    // Each host is in a subnet of its own, and so may name one address.
+    let peer =
+        |id: u64, host: u8| Contact::new(node(id).id, SocketAddr::from(([66, host, 0, 1], 2000)));
+    let liars = Vec::from_iter((50..60).map(|host| peer(host.into(), host)));
+    let seeds = liars.iter().copied().map(Seed::from);
+    let mut lookup = Lookup::new(LOCAL, TARGET, LookupConfig::new(20, 10), seeds);
+    while let Step::Ask(_) = lookup.next() {}
+
+    // Each peer returns a different address for node 1, and none of the addresses answers.
+    let mut tried = Vec::new();
+    for (host, liar) in (100..).zip(&liars) {
+        lookup.on_response(liar, [peer(1, host)].into_iter());
+        while let Step::Ask(contact) = lookup.next() {
+            tried.push(contact);
+            lookup.on_failure(contact.id);
         }
     }
-    assert!(tries <= MAX_ADDRESSES, "{tries} tries");
+    assert_eq!(tried, [peer(1, 100), peer(1, 101), peer(1, 102)]);
 }
 
 #[test]
