@@ -17,6 +17,7 @@
 //! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for leased records |
 //! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which machines of a cluster count |
 //! | `catch_up.rs` | whether this node has fetched the records that were written without it |
+//! | `spans.rs` | what the feature `tracing` logs |
 
 mod admission;
 mod batches;
@@ -34,6 +35,8 @@ mod requests;
 mod serving;
 mod slow_holders;
 mod slow_subnets;
+#[cfg(feature = "tracing")]
+mod spans;
 mod store;
 mod storing_nodes;
 mod timeouts;
@@ -129,6 +132,9 @@ pub struct Kademlia<A> {
     clocks: Clocks,
     /// Allocated for the first such contact.
     other_kinds: Option<Box<OtherKinds>>,
+    /// `None` until a subscriber has wanted a span.
+    #[cfg(feature = "tracing")]
+    spans: Option<Box<spans::Spans>>,
     stats: Stats,
 }
 
@@ -172,6 +178,8 @@ impl<A: Address> Kademlia<A> {
             clocks: Clocks::new(now.monotonic),
             recent_delays: None,
             other_kinds: None,
+            #[cfg(feature = "tracing")]
+            spans: None,
             stats: Stats::default(),
             rng,
             config,
@@ -367,6 +375,8 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn emit(&mut self, event: Event<A>) {
+        #[cfg(feature = "tracing")]
+        self.log_event(&event);
         self.out.push(Output::Event(event));
     }
 }

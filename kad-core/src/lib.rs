@@ -84,6 +84,8 @@
 //! - `std`: `Now::system`, which reads the operating system's clocks.
 //! - `serde`: `Serialize` and `Deserialize` for ids, keys, contacts, unverified records and
 //!   [protocol messages](protocol).
+//! - `tracing`: a span for each [`Command`], repair and republishing, which ends with its quorum and
+//!   its cost. The span of a command is a child of the span in which [`Kademlia::query`] is called.
 //!
 //! # The contract
 //!

@@ -360,6 +360,18 @@ impl<A: Address> Query<A> {
         self.task.as_dyn_mut().voters()
     }
 
+    /// The votes so far, if it is a read or a write.
+    #[cfg(feature = "tracing")]
+    pub(crate) fn summarize(&self, has_ended: bool) -> Option<crate::quorum::Summary> {
+        let lookup = self.lookup.as_ref()?;
+        match &self.task {
+            Task::FindValue(task) => Some(task.summarize(lookup)),
+            Task::Store(task) => Some(task.summarize(lookup, has_ended)),
+            Task::Publish(task) => task.summarize(lookup, has_ended),
+            _ => None,
+        }
+    }
+
     /// Whether responses leave its deadline unchanged. Only transfers, whose duration depends on
     /// the amount of data, time out for lack of progress instead.
     pub(crate) fn has_fixed_deadline(&self) -> bool {

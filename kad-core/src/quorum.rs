@@ -46,6 +46,8 @@ mod tally;
 
 pub use self::cause::{Cause, Reason};
 pub use self::count::{ReplicaCount, Shortfall};
+#[cfg(feature = "tracing")]
+pub(crate) use self::tally::summary::Summary;
 pub(crate) use self::tally::{Tally, Vote, Voters};
 
 /// The minimum R in a large network, unless N is smaller. With fewer answers, a few faulty holders

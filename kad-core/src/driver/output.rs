@@ -359,6 +359,15 @@ macro_rules! outcomes {
                 }
             }
 
+            /// Why the query that this event ends has failed.
+            #[cfg(feature = "tracing")]
+            pub(crate) fn error(&self) -> Option<&dyn core::fmt::Display> {
+                match self {
+                    $(Self::$event(ended) => Some(ended.result.as_ref().err()?),)*
+                    _ => None,
+                }
+            }
+
             /// The query that this event ends, if its outcome is a `T`.
             #[must_use]
             pub fn finished<T: Outcome<A>>(self) -> Option<Finished<T, T::Error>> {

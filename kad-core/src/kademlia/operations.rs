@@ -101,6 +101,12 @@ impl<A: Address> Operations<A> {
         self.running.contains_key(&id) || self.batches.contains_key(&id)
     }
 
+    /// The batch that a put belongs to.
+    #[cfg(feature = "tracing")]
+    pub(super) fn batch_of(&self, put: QueryId) -> Option<QueryId> {
+        self.running.get(&put)?.batch
+    }
+
     /// Continues the operations that wait for the clock of a contact.
     pub(super) fn on_clock_read(&mut self) {
         for (&id, operation) in &mut self.running {
@@ -391,6 +397,8 @@ impl<A: Address> Kademlia<A> {
             return;
         }
 
+        #[cfg(feature = "tracing")]
+        self.log_cancel(id);
         let batch = self.operations.batches.remove(&id);
         for id in batch.iter().flat_map(Batch::puts).chain([id]) {
             self.remove_operation(id);

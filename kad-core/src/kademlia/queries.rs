@@ -62,6 +62,8 @@ impl<A: Address> Kademlia<A> {
         if self.running_commands() >= self.config.max_queries {
             return self.emit(too_many(id, &command));
         }
+        #[cfg(feature = "tracing")]
+        self.log_command(id, &command);
 
         let k = self.config.k;
         let alpha = self.config.alpha;
@@ -323,6 +325,8 @@ impl<A: Address> Kademlia<A> {
 
         let deadline = query.next_deadline(self.now.monotonic);
         let handle = self.queries.insert(query);
+        #[cfg(feature = "tracing")]
+        self.log_query_start(handle);
         self.timers.set(Timer::Query(handle), deadline);
         self.advance(handle);
     }
@@ -543,6 +547,8 @@ impl<A: Address> Kademlia<A> {
             && let Some(event) = query.event(self.table.len(), false, self.now.monotonic)
         {
             query.is_reported = true;
+            #[cfg(feature = "tracing")]
+            self.log_votes(handle, false);
             self.remember_holders(handle);
             self.report(event);
             if self.queries.len() > self.config.max_queries.saturating_mul(2) {
@@ -590,6 +596,8 @@ impl<A: Address> Kademlia<A> {
 
     /// Removes a query, releases its requests, and starts the work that follows from it.
     fn remove_query(&mut self, handle: Handle) -> Option<Query<A>> {
+        #[cfg(feature = "tracing")]
+        self.log_query_end(handle);
         let query = self.queries.remove(handle)?;
         self.timers.clear(Timer::Query(handle));
         for &request in &query.requests {

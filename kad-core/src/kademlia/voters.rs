@@ -333,6 +333,8 @@ impl<A: Address> Kademlia<A> {
 
     /// A request of a query has failed, or is abandoned.
     pub(super) fn on_voter_failed(&mut self, handle: Handle, peer: &Contact<A>, end: RequestEnd) {
+        #[cfg(feature = "tracing")]
+        self.log_request_end(handle, peer, end);
         let reason = match end {
             RequestEnd::Refused | RequestEnd::Invalid => Reason::Failing,
             RequestEnd::NotAdmitted => Reason::NotAdmitted,

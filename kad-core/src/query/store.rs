@@ -238,6 +238,19 @@ impl<A: Address> StoreTask<A> {
         tally.has_majority(self.quorum, local)
     }
 
+    #[cfg(feature = "tracing")]
+    pub(crate) const fn key(&self) -> Key {
+        self.record.key()
+    }
+
+    #[cfg(feature = "tracing")]
+    pub(super) fn summarize(&self, lookup: &Lookup<A>, has_ended: bool) -> crate::quorum::Summary {
+        let tally = self
+            .replicas
+            .tally(&self.voters, Some(lookup), has_ended, |_| true);
+        tally.summarize_write(self.quorum)
+    }
+
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
         self.defence.is_probing()
             || lookup.may_hide_nodes() && self.defence.has_clustered_candidates(lookup)

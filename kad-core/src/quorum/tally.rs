@@ -4,6 +4,9 @@
 //! opens a [`Poll`], casts the votes received so far, and turns the poll into a [`Tally`]. This is
 //! the only place that derives N, W and R, and that reduces the nodes of a subnet to one vote.
 
+#[cfg(feature = "tracing")]
+pub(super) mod summary;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -263,6 +266,12 @@ impl Poll<'_> {
             are_peers_unanimous,
             nodes,
             votes,
+            #[cfg(feature = "tracing")]
+            key: self.key,
+            #[cfg(feature = "tracing")]
+            peers: self.peers,
+            #[cfg(feature = "tracing")]
+            local: self.local,
         }
     }
 
@@ -327,6 +336,13 @@ pub(crate) struct Tally {
     nodes: Vec<Vote>,
     /// The votes that decide: one for each subnet if `counts_subnets`, else one for each node.
     votes: Vec<Vote>,
+    /// The fields of the [`Poll`], with which the log names the nodes that have failed.
+    #[cfg(feature = "tracing")]
+    key: Key,
+    #[cfg(feature = "tracing")]
+    peers: BTreeMap<Distance, (Source, Vote)>,
+    #[cfg(feature = "tracing")]
+    local: Option<Vote>,
 }
 
 impl Tally {

@@ -300,6 +300,25 @@ impl<A: Address> Publish<A> {
             })
     }
 
+    /// The votes on the record that is furthest from its quorum, among those that were sent.
+    #[cfg(feature = "tracing")]
+    pub(crate) fn summarize(
+        &self,
+        lookup: &Lookup<A>,
+        has_ended: bool,
+    ) -> Option<crate::quorum::Summary> {
+        let records = self.placement.records.iter();
+        records
+            .filter(|placed| matches!(placed.progress, Progress::Assigned | Progress::Written))
+            .map(|placed| {
+                placed
+                    .replicas
+                    .tally(&self.voters, Some(lookup), has_ended, |_| true)
+            })
+            .map(|tally| tally.summarize_write(self.placement.quorum))
+            .min_by_key(crate::quorum::Summary::margin)
+    }
+
     pub(crate) fn is_extension(&self) -> bool {
         self.placement
             .records

@@ -150,6 +150,12 @@ impl<A: Address> FindValueTask<A> {
         checked.err()
     }
 
+    #[cfg(feature = "tracing")]
+    pub(crate) fn summarize(&self, lookup: &Lookup<A>) -> crate::quorum::Summary {
+        self.tally(lookup, Evidence::Any)
+            .summarize_read(self.policy.quorum)
+    }
+
     /// Whether the network is a cluster in which each node is a holder of each record.
     fn has_strict_quorums(&self) -> bool {
         self.policy.kind == NetworkKind::Cluster && self.voters.cluster_size <= self.policy.k
