@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::Instrument as _;
 
 use super::exchange::PeerAddress;
 use super::{AdmissionError, Gate};
@@ -185,7 +186,7 @@ impl<T: Transport> Gated<T> {
         let mut answers = self.answers.lock();
         // The panic hook has logged the message of a panic.
         while answers.try_join_next().is_some() {}
-        answers.spawn(async move {
+        let answering = async move {
             let _permit = permit;
             let result = match request {
                 Ok(request) => gate.on_introduce(PeerAddress::of(&from), request).await,
@@ -195,6 +196,9 @@ impl<T: Transport> Gated<T> {
                 }
                 Err(_) => Err(AdmissionError::Malformed),
             };
+            if let Err(error) = &result {
+                tracing::debug!(peer = ?from.id, address = ?from.address, reason = %error, "this node has refused a peer");
+            }
             match result {
                 Ok(introduction) => reply.send(introduction).await,
                 // The dropped reply answers *busy*.
@@ -207,7 +211,8 @@ impl<T: Transport> Gated<T> {
                     }
                 }
             }
-        });
+        };
+        answers.spawn(answering.in_current_span());
     }
 }
 

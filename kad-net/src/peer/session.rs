@@ -261,7 +261,9 @@ impl PeerSession {
         let deadline = self.all.limits.stream_deadline;
         let alive = self.all.tasks.token().ok_or(ConnectError::Closed)?;
         // Run the connection's QUIC handshake concurrently with the request below.
-        tokio::spawn(state.clone().run(alive, None));
+        self.all
+            .tasks
+            .spawn_untracked(state.clone().run(alive, None));
 
         loop {
             let path = tokio::select! {
@@ -372,7 +374,9 @@ impl PeerSession {
         let Ok(state) = self.insert_connection(id, protocol, false) else {
             return Answer::Busy;
         };
-        tokio::spawn(state.run(alive, Some(listener.queue)));
+        self.all
+            .tasks
+            .spawn_untracked(state.run(alive, Some(listener.queue)));
         self.connection_added.notify_waiters();
         Answer::Accepted
     }

@@ -1,15 +1,19 @@
 //! Accepts connections and requests of peers.
 
+use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt;
 use kad_core::NodeId;
-use quinn::{Connection, Endpoint, Incoming, ServerConfig};
+use quinn::{Connection, ConnectionError, Endpoint, Incoming, ServerConfig};
 use tokio::time::{Instant, timeout};
+use tracing::field;
 
-use super::error::code;
+use super::address::canonical;
+use super::error::{QuicError, code};
 use super::extension::InboundConnection;
 use super::gauge::GaugeGuard;
 use super::pool::PooledConnection;
@@ -45,18 +49,15 @@ pub(crate) async fn listen(
         };
         let config = probing.clone().filter(|_| state.probes_mtu());
         let pending = state.handshakes.increment();
+        let tasks = &state.tasks;
         let state = state.clone();
         let token = token.clone();
-        tokio::spawn(async move {
+        tasks.spawn_untracked(async move {
             let authenticated = handshake(&state, incoming, config, handshake_timeout).await;
-            let authenticated = match authenticated {
-                Some((connection, peer)) if !state.admit_process(&connection, peer).await => None,
-                authenticated => authenticated,
-            };
             drop((pending, permit));
-            let Some((connection, peer)) = authenticated else {
-                state.counters.refused.fetch_add(1, Relaxed);
-                return;
+            let (connection, peer) = match authenticated {
+                Ok(authenticated) => authenticated,
+                Err(error) => return on_refused(&state, from, &error),
             };
             let inbound = InboundConnection {
                 connection,
@@ -94,11 +95,21 @@ fn admit(state: &TransportState, incoming: Incoming) -> Option<(Incoming, Permit
         return None;
     };
     let Some(permit) = permit else {
-        state.counters.refused.fetch_add(1, Relaxed);
+        on_refused(
+            state,
+            incoming.remote_address(),
+            &"too many connections or handshakes",
+        );
         incoming.refuse();
         return None;
     };
     Some((incoming, permit))
+}
+
+/// Counts and logs a connection that this node has refused, or whose handshake has failed.
+fn on_refused(state: &TransportState, address: SocketAddr, reason: &dyn fmt::Display) {
+    state.counters.refused.fetch_add(1, Relaxed);
+    tracing::debug!(address = %canonical(address), %reason, "a connection was not accepted");
 }
 
 /// Completes the handshake within its timeout and authenticates the peer. A peer that is not
@@ -108,27 +119,37 @@ async fn handshake(
     incoming: Incoming,
     config: Option<Arc<ServerConfig>>,
     limit: Duration,
-) -> Option<(Connection, NodeId)> {
+) -> Result<(Connection, NodeId), QuicError> {
     let from = incoming.remote_address();
     let connecting = match config {
         Some(config) => incoming.accept_with(config),
         None => incoming.accept(),
     };
     let started = Instant::now();
-    let connection = timeout(limit, connecting.ok()?).await.ok()?.ok()?;
-    match tls::peer_id(&connection) {
+    let timed_out = |_| QuicError::unreachable("the handshake timed out");
+    let connected = timeout(limit, async { connecting?.await }).await;
+    let connection = connected
+        .map_err(timed_out)?
+        .map_err(|error| QuicError::from_dial(&error))?;
+    let error = match tls::peer_id(&connection) {
         Some(peer) if peer != state.local => {
             let left = limit.saturating_sub(started.elapsed());
             let admitting = admission::admit(state, &connection, state.peer_address(peer, from));
-            timeout(left, admitting).await.ok()?.ok()?;
-            return Some((connection, peer));
+            timeout(left, admitting).await.map_err(timed_out)??;
+            if !state.admit_process(&connection, peer).await {
+                return Err(QuicError::second_process());
+            }
+            return Ok((connection, peer));
         }
-        Some(_) => state.duplicates.check(&connection),
-        None => {}
-    }
+        Some(_) => {
+            state.duplicates.check(&connection);
+            QuicError::SelfDial
+        }
+        None => QuicError::OtherNetwork,
+    };
     state.counters.wrong_identity.fetch_add(1, Relaxed);
     connection.close(code::WRONG_IDENTITY, b"");
-    None
+    Err(error)
 }
 
 /// Adds a connection to the pool and serves it, unless the extension takes it.
@@ -141,11 +162,12 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
     let pooled = PooledConnection::new(peer, connection, from, false, state.source(from.ip()));
     let open = state.connections.try_increment(state.max_connections());
     let Some(open) = open.filter(|_| state.pool.admit(&pooled).is_some()) else {
-        state.counters.refused.fetch_add(1, Relaxed);
+        on_refused(&state, from, &QuicError::PoolFull);
         pooled.connection.close(code::BUSY, b"");
         return;
     };
     state.counters.accepted.fetch_add(1, Relaxed);
+    tracing::debug!(?peer, address = %pooled.address, "a connection was accepted");
     serve(state, pooled, open).await;
 }
 
@@ -163,10 +185,28 @@ pub(super) async fn serve(
         () = state.admission.close_when_refused(&pooled.connection, peer) => {}
         () = serve_requests(&state, &pooled) => {}
     }
+    let reason = pooled.connection.close_reason();
+    tracing::debug!(
+        peer = ?pooled.peer,
+        address = %pooled.address,
+        reason = reason.as_ref().map(|reason| field::display(close_reason(reason))),
+        "a connection has ended"
+    );
     state.admission.on_closed(&pooled.connection);
     state.duplicates.on_closed(&pooled.connection, pooled.peer);
     state.pool.remove(&pooled);
     state.extension.disconnected();
+}
+
+/// Why a connection was closed, without the reason phrase of its peer.
+fn close_reason(error: &ConnectionError) -> String {
+    match error {
+        ConnectionError::ApplicationClosed(close) => {
+            format!("the peer closed it: {}", code::name(close.error_code))
+        }
+        ConnectionError::LocallyClosed => "this node closed it".to_owned(),
+        other => QuicError::from_connection(other).to_string(),
+    }
 }
 
 async fn serve_requests(state: &Arc<TransportState>, pooled: &Arc<PooledConnection>) {

@@ -42,6 +42,7 @@ impl ConnectionGate {
     /// Waits until the peer of an admitted connection is refused, and closes the connection.
     pub(crate) async fn close_when_refused(&self, connection: &Connection, peer: PeerAddress) {
         self.refused(peer).await;
+        tracing::debug!(peer = ?peer.id, address = %peer.address, "a connected peer is no longer admitted");
         self.refuse(connection, peer);
     }
 

@@ -10,6 +10,8 @@ use futures::stream::FuturesUnordered;
 use kad_core::limits::Source;
 use kad_core::{Contact, NodeId};
 use quinn::{ClientConfig, Endpoint};
+use tokio::time::Instant;
+use tracing::field;
 
 use super::address::{NodeAddress, canonical};
 use super::dual_stack;
@@ -167,9 +169,15 @@ pub(crate) async fn connect(
                     .unwrap_or(QuicError::NoSocket)
             })
     };
-    let (_, connected) = within_limits(state, passes_uplink, racing).await?;
+    let began = Instant::now();
+    let dialled = within_limits(state, passes_uplink, racing).await;
+    let (socket, (connection, peer)) = dialled.inspect_err(|error| {
+        let peer = expected.map(field::debug);
+        tracing::debug!(peer, %address, elapsed = ?began.elapsed(), %error, "a dial has failed");
+    })?;
     state.counters.dialled.fetch_add(1, Relaxed);
-    Ok(connected)
+    tracing::debug!(?peer, address = %socket, elapsed = ?began.elapsed(), "a dial has succeeded");
+    Ok((connection, peer))
 }
 
 /// Dials within the handshake timeout and the limit on concurrent dials.
@@ -242,12 +250,12 @@ pub(crate) async fn handshake(
     // Register the destination before the first packet is sent, so that the reply is not mistaken
     // for unsolicited traffic.
     state.extension.contacting(socket.ip());
-    let connecting = endpoint
-        .connect_with(config.clone(), socket, tls::SERVER_NAME)
-        .map_err(|e| match e {
-            quinn::ConnectError::EndpointStopping => QuicError::Closed,
-            other => QuicError::unreachable(other),
-        })?;
+    // quinn drives the connection in the current span, which would keep the caller's span open.
+    let connect = || endpoint.connect_with(config.clone(), socket, tls::SERVER_NAME);
+    let connecting = state.tasks.span.in_scope(connect).map_err(|e| match e {
+        quinn::ConnectError::EndpointStopping => QuicError::Closed,
+        other => QuicError::unreachable(other),
+    })?;
     drop(endpoint);
     let connection = connecting.await.map_err(|e| QuicError::from_dial(&e))?;
 
@@ -265,9 +273,7 @@ pub(crate) async fn handshake(
         _ => {
             admission::admit(state, &connection, state.peer_address(found, socket)).await?;
             if !state.admit_process(&connection, found).await {
-                return Err(QuicError::unreachable(
-                    "it is a second process with the peer's key",
-                ));
+                return Err(QuicError::second_process());
             }
             return Ok((connection, found));
         }

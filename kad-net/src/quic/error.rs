@@ -99,6 +99,10 @@ impl QuicError {
         Self::Unreachable { reason }
     }
 
+    pub(super) fn second_process() -> Self {
+        Self::unreachable("it is a second process with the peer's key")
+    }
+
     pub(super) fn lost(reason: impl fmt::Display) -> Self {
         let reason = reason.to_string();
         Self::Lost { reason }
@@ -186,6 +190,24 @@ pub(crate) mod code {
     /// Whether a connection was closed because its peer is not admitted.
     pub(crate) fn is_refusal(code: VarInt) -> bool {
         [NOT_ADMITTED, EXPELLED].contains(&code)
+    }
+
+    /// A code of a DHT connection or of its streams, for the log.
+    pub(crate) fn name(code: VarInt) -> &'static str {
+        match code {
+            CANCELLED => "cancelled",
+            BUSY => "busy",
+            TOO_LARGE => "too large",
+            UNKNOWN_STREAM => "unknown stream",
+            TOO_SLOW => "too slow",
+            UNUSED => "unused",
+            WRONG_IDENTITY => "wrong identity",
+            SHUTDOWN => "shutdown",
+            NOT_ADMITTED => "not admitted",
+            EXPELLED => "expelled",
+            DUPLICATE_KEY => "duplicate key",
+            _ => "unknown code",
+        }
     }
 
     // For application connections.

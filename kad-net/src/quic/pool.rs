@@ -361,6 +361,7 @@ impl Pool {
 
     /// Removes a connection, which closes once it is idle.
     fn evict(&self, inner: &mut Inner, pooled: &Arc<PooledConnection>) {
+        tracing::debug!(peer = ?pooled.peer, address = %pooled.address, "a connection was evicted for a new connection");
         inner.connections.remove(&pooled.peer);
         if !pooled.close_if_idle() {
             self.drain(inner, pooled);

@@ -274,6 +274,7 @@ pub(super) async fn receive(
         Err(None) => return,
     };
     counters.requests_refused.fetch_add(1, Relaxed);
+    tracing::debug!(peer = ?pooled.peer, address = %pooled.address, reason = %code::name(code), "this node has refused a request");
     // An error means that the stream has ended already.
     let _ = recv.stop(code);
     sender.reset_code = code;

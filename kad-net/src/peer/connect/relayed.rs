@@ -134,9 +134,10 @@ pub(crate) fn on_candidates_request(network: &Arc<PeerNetwork>, stream: NatStrea
         // Only peers that connect through a relay need candidates.
         return reset(&mut send, &mut recv, code::UNKNOWN_STREAM);
     };
+    let tasks = &network.transport.tasks;
     let network = network.clone();
     let relayed = path.connection.clone();
-    tokio::spawn(async move {
+    tasks.spawn_untracked(async move {
         let _alive = alive;
         let exchange = candidates::answer(&network, &circuit, &mut send, &mut recv);
         let remote = tokio::time::timeout(network.transport.limits.stream_deadline, exchange).await;

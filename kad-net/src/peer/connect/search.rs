@@ -112,7 +112,10 @@ pub(crate) fn start(
     };
     drop(input);
     if is_new {
-        tokio::spawn(run(network.clone(), search, guard, alive));
+        network
+            .transport
+            .tasks
+            .spawn_untracked(run(network.clone(), search, guard, alive));
     }
     Ok(pending)
 }

@@ -159,11 +159,12 @@ impl Circuit {
     ) -> Result<Arc<Self>, RelayError> {
         let alive = network.transport.tasks.token();
         let alive = alive.ok_or(RelayError::Unreachable(QuicError::Closed))?;
+        let tasks = &network.transport.tasks;
         let network = network.clone();
         let relay = relay.clone();
         // On a task of its own, as a circuit of a cancelled request would otherwise stay open at
         // the relay.
-        let opening = tokio::spawn(async move {
+        let opening = tasks.spawn_untracked(async move {
             let _alive = alive;
             let request = NatRequest::Open { to: peer };
             let pooled = dial::get_or_dial_in_family(&network.transport, &relay).await;

@@ -191,7 +191,7 @@ impl SessionTable {
         let guard = session.guard().ok_or(ConnectError::Closed)?;
         inner.peers.insert(peer, session.clone());
         drop(inner);
-        tokio::spawn(session.maintain(alive));
+        self.tasks.spawn_untracked(session.maintain(alive));
         Ok(guard)
     }
 
@@ -255,7 +255,7 @@ impl SessionTable {
     pub(crate) fn refuse(&self, peer: NodeId, protocol: &Protocol) -> Answer {
         let refusals = self.refusals.fetch_add(1, Ordering::Relaxed) + 1;
         if refusals <= LOGGED_REFUSALS || refusals.is_power_of_two() {
-            tracing::warn!(%peer, %protocol, refusals, "a peer that is not admitted was refused");
+            tracing::warn!(%peer, ?protocol, refusals, "a peer that is not admitted was refused");
         }
         Answer::NotAdmitted
     }
