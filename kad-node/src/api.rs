@@ -38,6 +38,7 @@ mod metrics;
 mod openapi;
 mod routes;
 mod server;
+mod spans;
 mod status;
 mod tickets;
 mod tunnels;

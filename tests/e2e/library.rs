@@ -37,5 +37,6 @@ mod remote_store;
 mod round_trips;
 mod signed;
 mod simulation;
+mod spans;
 mod watches;
 mod write_order;

@@ -12,5 +12,6 @@ pub(crate) mod holdings;
 pub(crate) mod join_state;
 pub(crate) mod pairs;
 pub(super) mod postponed;
+mod refusals;
 pub(super) mod rpc;
 pub(crate) mod watchers;

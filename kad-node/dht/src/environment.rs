@@ -140,6 +140,8 @@ impl Environment {
         if self.0.cores().is_none() {
             return run_in_place(work);
         }
+        let span = tracing::Span::current();
+        let work = move || span.in_scope(work);
         tokio::task::spawn_blocking(work).await.map_err(|error| {
             let panic = error.try_into_panic();
             panic.map_or(NodeError::Stopped, |panic| {

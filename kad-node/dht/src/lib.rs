@@ -71,6 +71,7 @@ pub mod identity;
 mod memory;
 mod node;
 mod peer;
+mod spans;
 mod storage;
 mod subnet_stats;
 mod tasks;

@@ -253,6 +253,12 @@ impl Node {
         }
     }
 
+    /// Opens the span of an operation, under the current span and within a span of this node.
+    fn open_span(&self, open: impl FnOnce() -> tracing::Span) -> tracing::Span {
+        let caller = tracing::Span::current();
+        crate::spans::node_within(&caller, self.inner.tasks.span(), self.id()).in_scope(open)
+    }
+
     /// The id of this node.
     #[must_use]
     pub fn id(&self) -> NodeId {

@@ -13,6 +13,7 @@ pub(super) mod hooks;
 pub(super) mod policy;
 mod purge;
 pub(super) mod saved_state;
+mod slow_commits;
 pub(super) mod validator;
 mod waiting_bytes;
 mod writer;

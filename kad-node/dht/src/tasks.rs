@@ -6,14 +6,27 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use tracing::{Instrument as _, Span};
 
 use super::error::{NodeFailure, panic_message};
 
 /// The lasting tasks of one node. Clones report to the same supervisor.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Tasks {
     /// The first failure.
     failure: watch::Sender<Option<NodeFailure>>,
+    /// The span of the node, in which the tasks run.
+    span: Span,
+}
+
+/// The tasks will run in the current span.
+impl Default for Tasks {
+    fn default() -> Self {
+        Self {
+            failure: watch::Sender::default(),
+            span: Span::current(),
+        }
+    }
 }
 
 /// Aborts its task when it is dropped.
@@ -23,10 +36,10 @@ pub struct TaskGuard {
 }
 
 impl TaskGuard {
-    /// Spawns the task on the current runtime.
+    /// Spawns the task on the current runtime, in the current span.
     pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
         Self {
-            _task: JoinSet::from_iter([task]),
+            _task: JoinSet::from_iter([task.in_current_span()]),
         }
     }
 }
@@ -52,7 +65,7 @@ impl Tasks {
         task: impl Future<Output = ()> + Send + 'static,
     ) -> BoxFuture<'static, ()> {
         let tasks = self.clone();
-        let caught = AssertUnwindSafe(task.boxed()).catch_unwind();
+        let caught = AssertUnwindSafe(task.boxed().instrument(self.span.clone())).catch_unwind();
         Box::pin(async move {
             if let Err(panic) = caught.await {
                 tasks.fail(NodeFailure::TaskPanicked {
@@ -79,6 +92,11 @@ impl Tasks {
         task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
         tokio::spawn(self.finite(name, task))
+    }
+
+    /// The span of the node.
+    pub(super) const fn span(&self) -> &Span {
+        &self.span
     }
 
     /// Lets the supervisor stop the node. A node that is stopping anyway ignores the failure.

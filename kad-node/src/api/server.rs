@@ -11,6 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use axum::middleware::from_fn;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -26,6 +27,8 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::either::Either;
+
+use super::spans;
 
 /// Connections of one listener. A further connection replaces an idle connection, or waits.
 const MAX_CONNECTIONS: usize = 2048;
@@ -122,6 +125,7 @@ struct OpenConnection {
 /// loopback or private address.
 pub async fn serve(listener: impl Into<ApiListener>, router: Router) {
     let listener = listener.into();
+    let router = router.layer(from_fn(spans::in_span));
     let mut tasks = JoinSet::new();
     let limit = connection_limit();
     let mut open: Vec<OpenConnection> = Vec::new();

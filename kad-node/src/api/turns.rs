@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
+use tracing::Instrument as _;
 
 use super::server::{Connection, connection_limit};
 use super::types::{Code, Problem};
@@ -168,7 +169,7 @@ impl Turn {
     /// read.
     pub(super) fn into_body(mut self, mut pieces: Pieces) -> Body {
         let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(async move {
+        let feeding = async move {
             loop {
                 let space = match self.wait(sender.reserve()).await {
                     Ok(Ok(space)) => space,
@@ -189,7 +190,8 @@ impl Turn {
                 }
                 space.send(piece);
             }
-        });
+        };
+        tokio::spawn(feeding.in_current_span());
         Body::from_stream(stream::try_unfold(receiver, |mut receiver| async move {
             let ended = || Problem::new(Code::ClientTooSlow, "the download has lost its turn");
             let piece = receiver.recv().await.ok_or_else(ended)??;

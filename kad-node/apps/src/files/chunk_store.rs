@@ -9,7 +9,6 @@ use kad_core::{ErrorChain, Key, Kind, QueryError, Record, UnixTime};
 use kad_dht::diagnostics::QueryStats;
 use kad_dht::unstable::{Check, Environment, Extended, HolderCounter, PutOptions, with_options};
 use kad_dht::{Contact, NodeAddress, NodeError, ReplicaCount, Stored, Value};
-use tracing::Instrument as _;
 
 use super::CHUNK_ATTEMPTS;
 use crate::AppNode;
@@ -239,7 +238,6 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
         || chunks.put(content, value, options),
         |_| false,
     )
-    .instrument(tracing::debug_span!("put"))
     .await
 }
 
@@ -256,9 +254,7 @@ pub(super) async fn get_with_retries(
         Ok(found) => must_exist && found.is_none(),
         Err(error) => matches!(error, NodeError::Store(_)),
     };
-    retry(retry_delay, || chunks.get(key), is_unavailable)
-        .instrument(tracing::debug_span!("get", %key))
-        .await
+    retry(retry_delay, || chunks.get(key), is_unavailable).await
 }
 
 async fn retry<T, F: Future<Output = Result<T, NodeError>>>(

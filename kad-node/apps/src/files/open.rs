@@ -378,7 +378,7 @@ impl<C: ChunkStore + Send + 'static> Reading<C> {
                 .clone()
                 .fetch(self.left.start, stripe, restored)
                 .remote_handle();
-            tokio::spawn(task);
+            tokio::spawn(tracing::Instrument::in_current_span(task));
             self.requested.push_back(Requested {
                 chunk,
                 _memory: memory,

@@ -206,7 +206,7 @@ impl Builder {
         }
 
         // Start the driver, which owns the state machine and performs its I/O.
-        let driver = tokio::spawn(Driver::run(DriverParts {
+        let driver = crate::spans::spawn(Driver::run(DriverParts {
             machine: Kademlia::new(id, with_query_reserve(&config), seed, clock.now())
                 .with_storing_nodes(storing_nodes)
                 .with_shared_addresses(self.closed_network.is_some()),

@@ -72,7 +72,7 @@ impl Supervisor {
         events: broadcast::Receiver<Event<NodeAddress>>,
         local_network: LocalNetwork,
     ) -> ShutdownFn {
-        let task = tokio::spawn(async move {
+        let task = crate::spans::spawn(async move {
             let (machine, failure) = self.supervise(driver, events).await;
             if let Some(error) = &failure {
                 tracing::error!(error = %ErrorChain(&error), "the node stops");

@@ -9,6 +9,7 @@ use kad_net::quic::{NatConfig, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
 use kad_net::{BoxFuture, Transport, WireAddress as _};
 use kad_store::Deadlines;
+use tracing::{Instrument as _, Span};
 
 use super::assemble::Network;
 use super::bootstrap::BootstrapAddresses;
@@ -23,7 +24,7 @@ use crate::node::Applications;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::saved_state::{Document, SavedState};
 use crate::transport::DynTransport;
-use crate::{ModePolicy, Node, SpawnError, identity};
+use crate::{ModePolicy, Node, SpawnError, identity, spans};
 
 impl Builder {
     /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait
@@ -66,18 +67,28 @@ impl Builder {
     ) -> BoxFuture<'static, Result<Node, SpawnError>> {
         Box::pin(async move {
             let applications = self.create_applications()?;
+            let span = spans::node();
             match custom {
                 Some((keypair, transport)) => {
-                    self.start_with(keypair, transport, applications).await
+                    spans::set_id(&span, transport.local().id);
+                    let starting = self.start_with(keypair, transport, applications);
+                    starting.instrument(span).await
                 }
-                None => self.start_quic(applications).await,
+                None => {
+                    let starting = self.start_quic(applications, &span);
+                    starting.instrument(span.clone()).await
+                }
             }
         })
     }
 
     /// Resolves the remaining defaults, opens the store, binds the QUIC transport, and starts the
     /// node.
-    async fn start_quic(mut self, applications: Applications) -> Result<Node, SpawnError> {
+    async fn start_quic(
+        mut self,
+        applications: Applications,
+        span: &Span,
+    ) -> Result<Node, SpawnError> {
         let data = self.data.clone();
         let given_keypair = self.keypair.take();
         let open_directory = move || {
@@ -94,6 +105,7 @@ impl Builder {
             Ok::<_, SpawnError>((files, keypair, origin))
         };
         let (files, keypair, key_origin) = self.environment.blocking(open_directory).await??;
+        spans::set_id(span, keypair.node_id());
 
         // With a socket supplied by the application, disable the features that use the host's
         // network directly.

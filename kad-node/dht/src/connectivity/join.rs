@@ -324,7 +324,7 @@ impl Joiner {
     fn ping(&self, contacts: &[Contact<NodeAddress>]) -> impl Future<Output = bool> + use<> {
         let ping = |contact| {
             let engine = self.engine.clone();
-            tokio::spawn(async move {
+            crate::spans::spawn(async move {
                 let pong: Result<outcome::Pong<_>, _> = engine.ask(Command::Ping { contact }).await;
                 pong.is_ok()
             })

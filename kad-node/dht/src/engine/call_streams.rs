@@ -15,6 +15,7 @@ use kad_net::wire::Codec;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::Instrument as _;
 
 use super::handlers::{CALL_DEADLINE, Handlers, MAX_RUNNING};
 use crate::environment::Environment;
@@ -55,12 +56,13 @@ pub(crate) fn serve(
                 codec.clone(),
                 environment.clone(),
             );
-            calls.spawn(async move {
+            let serving = async move {
                 // The request, the handler and the answer each have the time of a call. The caller
                 // sees a failure as a closed connection.
                 let _ = timeout(3 * CALL_DEADLINE, answering).await;
                 drop(permit);
-            });
+            };
+            calls.spawn(serving.in_current_span());
         }
     }
 }

@@ -34,9 +34,11 @@ use kad_store::Reader;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
+use tracing::Span;
 
 use self::reads::{Answer, MAX_READS, Query, Reading};
 use super::join_state::{JoinState, RecentContacts, TableState};
+use super::refusals::Exchange;
 use super::rpc::{Decoded, Incoming, Rpc, VerifiedResponse};
 use crate::environment::Clock;
 use crate::error::NodeError;
@@ -70,6 +72,8 @@ pub(crate) enum DriverCommand {
         answer: Answer,
         /// Takes the answers of peers to a [`Command::Query`].
         peer_answers: Option<mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>>,
+        /// The parent of the query's span.
+        caller: Span,
     },
     /// Cancel the queries whose callers have dropped their futures.
     Cancel,
@@ -103,6 +107,7 @@ struct PendingReply {
     reply: DynReply,
     /// The sender and the request of a query, whose handler runs once the contacts are known.
     call: Option<(Contact<NodeAddress>, Call)>,
+    exchange: Option<Exchange>,
 }
 
 /// The parts of a driver that the builder provides.
@@ -279,7 +284,8 @@ impl Driver {
                 command,
                 answer,
                 peer_answers,
-            } => self.start_query(command, answer, peer_answers),
+                caller,
+            } => self.start_query(command, answer, peer_answers, &caller),
             DriverCommand::Cancel => {
                 let dropped: Vec<_> = self
                     .queries
@@ -342,7 +348,13 @@ impl Driver {
             Request::Call(call) => Some((from.clone(), call.clone())),
             _ => None,
         };
-        self.replies.insert(reply_to, PendingReply { reply, call });
+        let exchange = Exchange::new(&from, &request);
+        let pending = PendingReply {
+            reply,
+            call,
+            exchange,
+        };
+        self.replies.insert(reply_to, pending);
         self.feed(Input::Request {
             from,
             client_mode,

@@ -11,6 +11,7 @@ use kad_net::quic::NodeAddress;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
+use tracing::Span;
 
 use crate::engine::driver::DriverCommand;
 use crate::engine::join_state::{JoinState, RecentContacts, TableState};
@@ -151,6 +152,7 @@ impl DriverHandle {
             command,
             answer,
             peer_answers: self.peer_answers.clone(),
+            caller: Span::current(),
         })
         .await?;
         let mut guard = CancelOnDrop {
@@ -291,6 +293,7 @@ impl WeakDriverHandle {
             command,
             answer,
             peer_answers: None,
+            caller: Span::current(),
         })
         .await?;
         Ok(outcome_of(outcome.await.ok())?.1)

@@ -137,6 +137,10 @@ impl AdmittedCall {
     /// Runs the handler. Logs only its first failure, as peers can cause any number of them.
     pub(crate) async fn answer(&self) -> CallAnswer {
         if let Err(answer) = &self.permit {
+            // A node without a handler still routes the lookup of a query.
+            if *answer == CallAnswer::Busy || self.call.key.is_none() {
+                tracing::debug!(peer = ?self.from, protocol = ?self.call.protocol, reason = ?answer, "this node has refused a call");
+            }
             return answer.clone();
         }
         let kad_core::protocol::Call {

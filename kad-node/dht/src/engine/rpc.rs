@@ -23,9 +23,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::address_filter::AddressFilter;
 use super::claims::Claims;
 use super::handlers::Handlers;
+use super::refusals::{Exchange, name_of};
 use crate::connectivity::given_address::{GivenAddress, request_codec};
 use crate::environment::Environment;
 use crate::fair_queue::{FairQueue, Permit};
+use crate::spans;
 use crate::storage::hooks::AllStoreHooks;
 use crate::storage::policy::Policy;
 use crate::subnet_stats::{ResponseTimer, SubnetStats, is_objection};
@@ -124,7 +126,7 @@ impl Rpc {
             .request_with_progress(to, frame, &report)
             .await;
         let answer = answer.map_err(|error| {
-            tracing::debug!(peer = %to.id, address = %to.address, error = %ErrorChain(&error), "a request failed");
+            tracing::debug!(peer = ?to.id, address = %to.address, request = %name_of(request), error = %ErrorChain(&error), "a request has failed");
             let failure = error.failure();
             self.subnet_stats.objections.add(source, (failure == Failure::Busy).into());
             failure
@@ -150,9 +152,13 @@ impl Rpc {
             self.subnet_stats.objections.add(Source::of(&from), 1);
         }
         let mut response = response.map_err(|error| {
-            tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
+            tracing::debug!(peer = ?to.id, address = %to.address, %error, "a response could not be decoded");
             Failure::Malformed
         })?;
+
+        if let Some(exchange) = Exchange::new(&from, request) {
+            exchange.on_received(&response);
+        }
 
         self.addresses.filter(&to.address, response.contacts_mut());
         if let Some(contacts) = response.contacts_mut() {
@@ -209,7 +215,7 @@ impl Rpc {
                 let rpc = self.clone();
                 let driver = driver.clone();
                 let verifications = verifications.clone();
-                tokio::spawn(async move {
+                spans::spawn(async move {
                     let permit = verifications.acquire(Source::of(&inbound.from)).await;
                     rpc.decode(inbound, Some(permit), &driver).await;
                 });
@@ -260,7 +266,7 @@ impl Rpc {
                     .await;
             }
             Err(error) => {
-                tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
+                tracing::debug!(peer = ?from.id, address = %from.address, %error, "a request could not be decoded");
                 let rejection: Response<NodeAddress> = Response::Rejected(error.rejection());
                 if let Ok(frame) = self
                     .codec
@@ -268,7 +274,7 @@ impl Rpc {
                 {
                     // A peer that does not read the rejection must not delay others. The transport
                     // limits the number of these tasks.
-                    tokio::spawn(reply.send(frame));
+                    spans::spawn(reply.send(frame));
                 }
             }
         }
@@ -324,7 +330,7 @@ impl Rpc {
         let environment = self.environment.clone();
         let gate = self.gate.clone();
         let from = from.clone();
-        tokio::spawn(async move {
+        spans::spawn(async move {
             let answer = call.answer().await;
             match codec.encode_response(environment.now(), &Response::Called { answer, closer }) {
                 Ok(_) if gate.refuses(&from) => {}
@@ -360,7 +366,7 @@ impl Rpc {
                 let driver = driver.clone();
                 // The handshake must not delay other peers. The transport limits the number of
                 // these tasks.
-                tokio::spawn(async move {
+                spans::spawn(async move {
                     if rpc
                         .claims
                         .confirm(&rpc.transport, incoming.from.id, claimed)

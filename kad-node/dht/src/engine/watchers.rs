@@ -18,6 +18,7 @@ use kad_store::{Reader, StoreError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout_at};
+use tracing::Instrument as _;
 
 use super::handle::WeakDriverHandle;
 use crate::environment::Environment;
@@ -191,7 +192,7 @@ impl Watchers {
             reply.defer();
             let watchers = self.clone();
             let id = from.id;
-            let task = tasks.spawn(async move {
+            let answering = async move {
                 let answer = match watchers.answer(frame).await {
                     Ok(changes) => changes.encode(),
                     Err(reason) => watchers.codec.encode_response(
@@ -205,7 +206,8 @@ impl Watchers {
                     Ok(frame) => reply.send(frame).await,
                     Err(error) => tracing::error!(%error, "a response could not be encoded"),
                 }
-            });
+            };
+            let task = tasks.spawn(answering.in_current_span());
             waiting.insert(id, (source, task));
         }
     }

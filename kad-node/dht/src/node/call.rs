@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::{ConnectError, Destination, Node};
 use crate::NodeError;
 use crate::engine::call_streams;
+use crate::spans;
 use crate::transport::DynError;
 
 /// The time for a call: a failed dial, a path through a relay, and the deadline of the handler.
@@ -128,8 +129,14 @@ impl Node {
             key: None,
             payload: payload.into(),
         };
+        let peer = peer.into();
+        let span = self.open_span(|| tracing::debug_span!("call", peer = ?peer.id, ?protocol));
+        spans::run(span, self.call_in_time(peer, call)).await
+    }
+
+    async fn call_in_time(&self, peer: Destination, call: Call) -> Result<Bytes, CallError> {
         CallError::check_size(&call.payload)?;
-        let answer = timeout(CALL_TIMEOUT, self.send_call(peer.into(), call)).await;
+        let answer = timeout(CALL_TIMEOUT, self.send_call(peer, call)).await;
         match answer.map_err(|_| CallError::Timeout)?? {
             CallAnswer::Payload(payload) => Ok(payload),
             CallAnswer::Nothing => Err(CallError::NoAnswer),

@@ -21,10 +21,12 @@ use kad_net::{Transport as _, WireAddress};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{broadcast::error::RecvError, watch};
 use tokio::time::{Instant, timeout};
+use tracing::Instrument as _;
 
 use super::{Inner, Node, Peers, Provider};
 use crate::error::NodeError;
 use crate::peer::MdnsAddresses;
+use crate::spans;
 
 /// How long a peer record is cached, so that consecutive connections need one lookup.
 const CACHE_DURATION: Duration = Duration::from_secs(60);
@@ -263,7 +265,17 @@ impl Node {
         peer: impl Into<Destination>,
         protocol: Protocol,
     ) -> Result<Connection, ConnectError> {
-        let Destination { id: peer, address } = peer.into();
+        let peer = peer.into();
+        let span = self.open_span(|| tracing::debug_span!("connect", peer = ?peer.id, ?protocol));
+        spans::run(span, self.open_connection(peer, protocol)).await
+    }
+
+    async fn open_connection(
+        &self,
+        peer: Destination,
+        protocol: Protocol,
+    ) -> Result<Connection, ConnectError> {
+        let Destination { id: peer, address } = peer;
         let connector = self.connector_for(peer)?;
 
         // Nodes of a closed network maintain paths to each other, so no lookup is needed.
@@ -362,11 +374,8 @@ impl Node {
             transport.connect_with_hints(peer, &found.peer_record, &hints, protocol.clone());
         let connection = connecting.await?;
         if connector.monitored().insert(peer) {
-            tokio::spawn(monitor(
-                Arc::downgrade(&self.inner),
-                peer,
-                connection.path(),
-            ));
+            let monitoring = monitor(Arc::downgrade(&self.inner), peer, connection.path());
+            tokio::spawn(monitoring.instrument(self.inner.tasks.span().clone()));
         }
         Ok(connection)
     }

@@ -211,7 +211,7 @@ impl LocalStore<'_> {
 
         // Purge in a separate task, so that dropping this future does not interrupt it.
         let node = self.node.clone();
-        let purge = tokio::spawn(async move {
+        let purge = crate::spans::spawn(async move {
             let Inner {
                 storage,
                 reader,

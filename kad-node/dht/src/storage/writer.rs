@@ -539,6 +539,7 @@ impl Writer {
         if !flushed {
             self.store.roll_back();
         }
+        super::slow_commits::log(started.elapsed(), self.replies.len());
 
         self.health.count(|stats| {
             stats.flushes += u64::from(!self.replies.is_empty());

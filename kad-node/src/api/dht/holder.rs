@@ -12,7 +12,7 @@ use kad_core::protocol::{
 };
 use kad_core::quorum::Reason;
 use kad_core::record::{Content, MAX_CLOCK_SKEW};
-use kad_core::{ErrorChain, Kind, RecordError, UnixTime, Verdict};
+use kad_core::{Kind, RecordError, UnixTime, Verdict};
 use kad_net::wire::watch::{KeyWatch, Watch};
 use kad_net::wire::{Codec, EncodeError, MAX_FRAME};
 use parking_lot::Mutex;
@@ -228,8 +228,10 @@ impl Holder {
         if !may_spread {
             self.budget.lock().refund(charge);
         }
-        tracing::debug!(error = %ErrorChain(&error), "a write of a gateway's client has failed");
-        verdict_of(&error, entry.expected.is_some())
+        // The error may have the reason of a validator, which may quote the value.
+        let verdict = verdict_of(&error, entry.expected.is_some());
+        tracing::debug!(?verdict, "a write of a gateway's client has failed");
+        verdict
     }
 
     async fn watch(&self, client: Source, frame: &Bytes) -> Result<Bytes, Problem> {

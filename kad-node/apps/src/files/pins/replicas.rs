@@ -301,7 +301,7 @@ impl<'a> Survey<'a> {
                 .quorum(1)
                 .wait_for_all(true);
             if let Err(error) = ChunkStore::put(node, value.content, &value.bytes, options).await {
-                tracing::debug!(%key, error = %ErrorChain(&error), "a chunk could not be stored again");
+                tracing::debug!(?key, error = %ErrorChain(&error), "a chunk could not be stored again");
             }
         }
 

@@ -100,7 +100,7 @@ impl SharedRows {
             .filter(|entry| quota::is_short_enough(entry.collection, entry.payload))
             .filter(|entry| entry.is_valid(membership, &file.authority(), file.network_id()));
         let Some(entry) = entry else {
-            tracing::debug!(%key, "an invalid entry of the shared set was refused");
+            tracing::debug!(?key, "an invalid entry of the shared set was refused");
             return Ok(false);
         };
         store.update_meta(|meta| {

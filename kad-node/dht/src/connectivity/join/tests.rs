@@ -105,9 +105,9 @@ impl Fixture {
     async fn answer_bootstrap(&mut self) {
         match self.next_command().await {
             DriverCommand::Query {
-                peer_answers: _,
                 command: Command::Bootstrap { contacts },
                 answer,
+                ..
             } => {
                 self.table_state.send_replace(TableState::Joined);
                 let contacts = contacts.len();

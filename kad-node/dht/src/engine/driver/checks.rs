@@ -54,7 +54,7 @@ impl Driver {
         work: impl Future<Output = Result<StoreReply, NodeError>> + Send + 'static,
     ) {
         let completions = self.completions.clone();
-        tokio::spawn(async move {
+        crate::spans::spawn(async move {
             let reply = work.await.unwrap_or_else(|error| {
                 tracing::debug!(error = %ErrorChain(&error), "a lease could not be read or ended");
                 StoreReply::Failed

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::{Completion, Driver, PendingReply};
 use crate::engine::join_state::TableState;
 use crate::peer::identify_at;
+use crate::spans;
 
 /// The minimum interval between dials to addresses that peers have for this node's id.
 const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -48,7 +49,7 @@ impl Driver {
         let client_mode = self.parts.machine.is_client();
         let known = self.parts.machine.table().get(to.id);
         let is_proven = known.is_some_and(|entry| *entry.contact == to);
-        let task = tokio::spawn(async move {
+        let exchange = async move {
             let (reporter, mut progress) = watch::channel(false);
             let report = |sent| {
                 reporter.send_replace(sent);
@@ -67,7 +68,8 @@ impl Driver {
             };
             // The driver may have stopped.
             let _ = completions.send(Completion::Request(id, result)).await;
-        });
+        };
+        let task = self.parts.machine.in_span_of(id, || spans::spawn(exchange));
         self.requests.insert(id, task.abort_handle());
     }
 
@@ -75,16 +77,24 @@ impl Driver {
         for contact in response.contacts_mut().into_iter().flatten() {
             self.parts.rpc.transport.add_confirmed_addresses(contact);
         }
-        let Some(PendingReply { reply, call }) = self.replies.remove(&reply_to) else {
+        let Some(PendingReply {
+            reply,
+            call,
+            exchange,
+        }) = self.replies.remove(&reply_to)
+        else {
             return;
         };
+        if let Some(exchange) = exchange {
+            exchange.on_sent(&response);
+        }
         let rpc = &self.parts.rpc;
         if let (Some((from, call)), Response::Called { closer, .. }) = (call, &mut response) {
             return rpc.answer_call(&from, call, std::mem::take(closer), reply);
         }
         let codec = rpc.codec.clone();
         let now = rpc.environment.now();
-        tokio::spawn(async move {
+        spans::spawn(async move {
             let frame = codec.encode_response(now, &response);
             // A peer that reads slowly must not keep both the records and their frame in memory.
             drop(response);
@@ -247,7 +257,15 @@ impl Driver {
             Event::RepublishDue(ref record) => {
                 tracing::warn!(key = %record.key(), "a leased record is not republished, as this node lacks the key that has signed it");
             }
-            Event::Repaired(_) => self.parts.rpc.policy.on_repaired(),
+            Event::Repaired(repaired) => {
+                tracing::debug!(
+                    number = repaired.number,
+                    is_complete = repaired.is_complete,
+                    under_replicated = repaired.census.map(|census| census.under_replicated),
+                    "a repair has ended"
+                );
+                self.parts.rpc.policy.on_repaired();
+            }
             Event::ContactRemoved(id) => {
                 tracing::debug!(%id, "contact removed");
                 self.guards.remove(&id);
@@ -271,6 +289,6 @@ impl Driver {
         }
         self.own_id_dialled = Some(Instant::now());
         let transport = self.parts.rpc.transport.clone();
-        tokio::spawn(async move { identify_at(&*transport, &address).await });
+        spans::spawn(async move { identify_at(&*transport, &address).await });
     }
 }

@@ -24,10 +24,12 @@ use kad_store::answer::{self, Damage};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::timeout;
+use tracing::Span;
 
 use super::{Completion, Driver};
 use crate::environment::run_in_place;
 use crate::error::NodeError;
+use crate::spans;
 use crate::storage::Storage;
 
 /// Reads that run concurrently; further reads wait. The application shares tokio's 512 blocking
@@ -47,6 +49,8 @@ pub(crate) type Answer = oneshot::Sender<Result<Event<NodeAddress>, NodeError>>;
 pub(super) struct Query {
     pub(super) answer: Answer,
     peer_answers: Option<mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>>,
+    /// The parent of the span that the state machine opens.
+    span: Span,
     /// The command, if the query may go on without its local read.
     repeatable: Option<Command<NodeAddress>>,
     /// The local read without which the query has gone on.
@@ -61,7 +65,13 @@ impl Driver {
         command: Command<NodeAddress>,
         answer: Answer,
         peer_answers: Option<mpsc::Sender<(Contact<NodeAddress>, CallAnswer)>>,
+        caller: &Span,
     ) {
+        let span = spans::node_within(
+            caller,
+            self.parts.tasks.span(),
+            self.parts.machine.local_id(),
+        );
         let is_value = matches!(
             command,
             Command::Get {
@@ -76,6 +86,7 @@ impl Driver {
             Query {
                 answer,
                 peer_answers,
+                span,
                 repeatable,
                 slow_read: None,
                 read_error: None,
@@ -89,7 +100,8 @@ impl Driver {
         }
 
         let now = self.parts.clock.now();
-        let id = self.parts.machine.query(now, command, &mut self.outbox);
+        let start = || self.parts.machine.query(now, command, &mut self.outbox);
+        let id = query.span.in_scope(start);
         self.queries.insert(id, query);
         self.drain(now);
     }
@@ -248,7 +260,7 @@ impl Driver {
         };
 
         // The timeout does not cancel the read. It only wakes this task to check on the store.
-        tokio::spawn(async move {
+        spans::spawn(async move {
             let mut read = pin!(read);
             loop {
                 match timeout(SLOW_READ, &mut read).await {

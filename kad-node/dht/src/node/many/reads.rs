@@ -9,6 +9,7 @@ use kad_core::outcome::{Found, QueryStats};
 use kad_core::{Key, Kind, Read, RecordError};
 use kad_net::quic::NodeAddress;
 use tokio::task::{JoinError, JoinSet};
+use tracing::Instrument as _;
 
 use super::{BatchReport, KeyOutcome};
 use crate::NodeError;
@@ -44,13 +45,14 @@ impl Node {
         loop {
             for (position, (key, validity)) in keys.by_ref().take(window - reads.len()) {
                 let node = self.clone();
-                reads.spawn(async move {
+                let reading = async move {
                     if let Err(error) = validity {
                         return (position, key, Err(error.into()));
                     }
                     let _permit = node.inner.bulk_reads.acquire().await;
                     (position, key, node.find(key, kind, read, quorum).await)
-                });
+                };
+                reads.spawn(reading.in_current_span());
             }
 
             let Some(ended) = reads.join_next().await else {
