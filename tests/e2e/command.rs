@@ -22,6 +22,7 @@ mod identity;
 mod isolation;
 mod key_value;
 mod load;
+mod log;
 mod machines;
 mod members;
 mod network_kind;

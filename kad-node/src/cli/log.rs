@@ -1,18 +1,28 @@
 //! The log on standard error.
 
+mod rate_limit;
+
+use std::fmt;
 use std::io::{self, IsTerminal as _};
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::prelude::*;
 
+use self::rate_limit::RateLimit;
 use crate::cli::failure::Failure;
 use crate::cli::output::{GlobalFlags, flags};
+use crate::cli::untrusted::Untrusted;
 
 /// Lines in the queue of the log, some 16 MiB. Further ones are lost.
 const MAX_LOG_LINES: usize = 65_536;
+
+/// The targets of the QUIC library that log single packets, and warn of invalid packets of any host.
+const QUIC_TARGETS: [&str; 2] = ["quinn_proto", "quinn::"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -82,15 +92,43 @@ impl Log {
             // Internal errors are printed with a macro that panics if standard error fails.
             .log_internal_errors(false)
             .with_ansi(use_colours());
-        let filtered = tracing_subscriber::registry().with(filter);
+        let filtered = tracing_subscriber::registry()
+            .with(without_packets(filter))
+            .with(RateLimit::default());
         match format {
-            LogFormat::Text => filtered.with(log).init(),
+            LogFormat::Text => filtered.with(log.fmt_fields(EscapedFields)).init(),
             LogFormat::Json => filtered.with(log.json()).init(),
         }
         Ok(Self {
             writer: Some(writer),
             lost,
         })
+    }
+}
+
+/// Limits the QUIC library to its errors, unless the filter names the library or its level is `trace`.
+fn without_packets(filter: Targets) -> Targets {
+    let is_named = filter.iter().any(|(target, _)| target.starts_with("quinn"));
+    match filter.default_level() {
+        Some(LevelFilter::WARN | LevelFilter::INFO | LevelFilter::DEBUG) if !is_named => {
+            filter.with_targets(QUIC_TARGETS.map(|target| (target, LevelFilter::ERROR)))
+        }
+        _ => filter,
+    }
+}
+
+/// Escapes the control characters in messages and fields, so that no text can forge a line.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        write!(writer, "{}", Untrusted(text.as_bytes()))
     }
 }
 
@@ -104,4 +142,28 @@ fn use_colours() -> bool {
 fn from_environment() -> Option<String> {
     let filter = std::env::var("RUST_LOG").ok();
     filter.filter(|filter| !filter.trim().is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn packets_are_logged_only_on_request() {
+        for (filter, logs_packets) in [
+            ("info", false),
+            ("debug", false),
+            ("kad_net=debug", false),
+            ("trace", true),
+            ("info,quinn=debug", true),
+        ] {
+            let targets = without_packets(filter.parse().unwrap());
+            let is_logged = targets.would_enable("quinn_proto::connection", &Level::WARN);
+            assert_eq!(is_logged, logs_packets, "{filter}");
+        }
+        let off = without_packets("off".parse().unwrap());
+        assert!(!off.would_enable("quinn_proto", &Level::ERROR));
+    }
 }

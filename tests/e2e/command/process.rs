@@ -240,12 +240,14 @@ impl Daemon {
 
     /// Starts a prepared command.
     pub(crate) fn spawn(command: &mut Command) -> Self {
+        Self::spawn_with_log(command, "info,kad_dht=debug,kad_apps=debug,kad_node=debug")
+    }
+
+    /// Starts a prepared command with this `RUST_LOG`.
+    pub(crate) fn spawn_with_log(command: &mut Command, filter: &str) -> Self {
         let mut child = command
             .arg("--json")
-            .env(
-                "RUST_LOG",
-                "info,kad_dht=debug,kad_apps=debug,kad_node=debug",
-            )
+            .env("RUST_LOG", filter)
             .spawn()
             .unwrap();
         let stdout = read_lines(child.stdout.take().unwrap());
