@@ -3,6 +3,7 @@
 Shell blocks that are marked ```sh run are executed, each document as one bash script in an empty directory. Each line
 of any other shell block must be a command of .ci/run, so that every documented command is tested. `cargo test` runs
 the Rust blocks, except for the daemons: each daemon is a copy of an example, which a shell block starts.
+The script of a frozen page in tests/compat runs too, unless today's page has the same script.
 """
 
 import contextlib
@@ -15,6 +16,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from pages import code_blocks, distinct, frozen_pages
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -50,11 +53,6 @@ trap 'echo "this command failed: $BASH_COMMAND" >&2' ERR
 def shell_blocks(name: str) -> Iterator[tuple[str, str]]:
     """The mark and the content of each shell block."""
     yield from re.findall(r"^```sh *(\w*)\n(.*?)^```$", (ROOT / name).read_text(), re.MULTILINE | re.DOTALL)
-
-
-def code_blocks(name: str) -> list[tuple[str, str]]:
-    """The info string, such as `rust,no_run`, and the content of each fenced block."""
-    return re.findall(r"^```([^\n]*)\n(.*?)^```$", (ROOT / name).read_text(), re.MULTILINE | re.DOTALL)
 
 
 def anchors(document: Path) -> set[str]:
@@ -123,7 +121,7 @@ def test_the_project_of_the_tutorial_resolves_to_the_dht_alone(tmp_path: Path, m
 
 
 @pytest.mark.usefixtures("kad_node")
-@pytest.mark.parametrize("name", WITH_SCRIPTS)
+@pytest.mark.parametrize("name", distinct(WITH_SCRIPTS + frozen_pages(), "sh run"))
 def test_the_commands_work(name: str, tmp_path: Path) -> None:
     script = "".join(body for mark, body in shell_blocks(name) if mark == "run")
     assert script, f"{name} has no block to run"

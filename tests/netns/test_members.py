@@ -12,10 +12,12 @@ import pytest
 
 from lab.members import Machine, Members, family, machines
 from lab.requirements import program
+from pages import code_blocks, distinct, frozen_pages
 from processes import until
 
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/apps/members.md").read_text()
 BLOCKS = re.findall(r"^```sh (\w+)\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
+WALK_THROUGH = ("sh source", "sh server", "sh home", "sh office")
 
 # The addresses of the first server and of its replacement on that page.
 SERVER, NEW_SERVER = "203.0.113.7", "203.0.113.8"
@@ -66,16 +68,18 @@ def set_up_ssh(server: Machine, client: Machine) -> None:
         wrapper.chmod(0o755)
 
 
-def test_the_walk_through_leads_to_three_members_a_stored_folder_and_ssh_by_name(tmp_path: Path) -> None:
+@pytest.mark.parametrize("page", distinct(["docs/apps/members.md", *frozen_pages()], *WALK_THROUGH))
+def test_the_walk_through_leads_to_three_members_a_stored_folder_and_ssh_by_name(page: str, tmp_path: Path) -> None:
+    blocks = [(info.removeprefix("sh "), body) for info, body in code_blocks(page)]
     with machines("guide", tmp_path) as members:
         kinds = {"server": "open", "home": "cone", "office": "sym"}
         server, home, office = (members.machine(it, members.lab.home(it, kind).client) for it, kind in kinds.items())
         add_photo(home, "beach.jpg")
         set_up_ssh(home, office)
-        steps = [(members[mark], commands) for mark, commands in BLOCKS if mark in members]
+        steps = [(members[mark], commands) for mark, commands in blocks if mark in members]
         assert sum(len(commands.splitlines()) for _, commands in steps) == 10, "the page states this number"
         for machine in members.values():
-            type_into(machine, dict(BLOCKS)["source"])
+            type_into(machine, dict(blocks)["source"])
             until("the socket exists", (machine.data / "api.sock").exists)
         for machine, commands in steps:
             type_into(machine, commands.replace(SERVER, server.client.address))

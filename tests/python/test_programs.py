@@ -7,14 +7,17 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
 import nautilus_kad
+from pages import code_blocks, frozen_pages
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDES = (ROOT / "docs/python.md").read_text() + (ROOT / "docs/apps/python.md").read_text()
-EXAMPLES = re.findall(r"^```python\n(.*?)^```$", GUIDES, re.MULTILINE | re.DOTALL)
+GUIDES = ["docs/python.md", "docs/apps/python.md", "kad-node/python/README.md"]
+# The page of each example. An example of a frozen page runs once if today's guide has it too.
+EXAMPLES = {body: page for page in frozen_pages() + GUIDES for info, body in code_blocks(page) if info == "python"}
 
 PROLOGUE = """
 import asyncio, multiprocessing, os, signal, sys, threading
@@ -74,9 +77,10 @@ def programs(tmp_path):
     return Programs(tmp_path)
 
 
-@pytest.mark.parametrize("example", EXAMPLES, ids=["records", "files", "services"])
+@pytest.mark.parametrize("example", EXAMPLES, ids=EXAMPLES.get)
 def test_an_example_prints_what_its_comments_say(programs, example):
-    assert programs.run(example).splitlines() == re.findall(r"print\(.*\)  # (.*)", example)
+    comments = re.findall(r"print\(.*?\)(?:  # (.*))?$", example, re.MULTILINE)
+    assert programs.run(example).splitlines() == [comment or ANY for comment in comments]
 
 
 def test_the_package_and_the_examples_pass_mypy_strict(tmp_path):

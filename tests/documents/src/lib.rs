@@ -21,3 +21,8 @@ struct Applications;
 
 #[doc = include_str!("../../../kad-core/src/endpoint/example.md")]
 struct Endpoint;
+
+/// The programs of earlier releases that today's documents no longer have in that form.
+mod frozen {
+    include!(concat!(env!("OUT_DIR"), "/frozen.rs"));
+}
