@@ -1,4 +1,4 @@
-"""Rolling upgrades of five members under load. `.ci/long upgrade` builds the programs."""
+"""Upgrades of five members under load, and of stored networks. `.ci/long upgrade` builds the programs."""
 
 import json
 import os
@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from deployment import SOON, Deployment, archives
 from network import CHUNK, Network, Node, host_and_port, run
 from processes import SECONDS, until
 
@@ -110,8 +111,8 @@ def check_refusal(program: str, data: Path, message: bytes) -> None:
     assert files() == before
 
 
-def kill_during_migration(data: Path) -> None:
-    with subprocess.Popen([NEXT, *RUN, data], stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+def kill_during_migration(*arguments: object) -> None:
+    with subprocess.Popen([NEXT, *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         try:
             pages = (line for line in process.stdout if b"migrating" in line)
             assert next(pages) and next(pages)
@@ -156,7 +157,7 @@ def test_a_rolling_upgrade_fails_no_operation_and_loses_nothing(old: str, new: s
                     node.stop()
                     load.wait(3)
                     if new == NEXT:
-                        kill_during_migration(node.data)
+                        kill_during_migration(*RUN, node.data)
                     nodes[index] = network.launch(new, node.data, "--listen", node.address)
                     wait_until_healthy([nodes[index]])
                 assert nodes[index].id == node.id
@@ -177,3 +178,16 @@ def test_a_rolling_upgrade_fails_no_operation_and_loses_nothing(old: str, new: s
             nodes[0].stop()
             check_refusal(old, nodes[0].data, b"a newer version")
         print(f"{load.rounds} rounds of 2 writes, 3 reads and a tunnel; {len(load.values)} values at each member")
+
+
+@archives("standalone", "cluster", "private", "open", "members")
+def test_the_next_release_migrates_the_data_of_each_release_in_spite_of_a_kill(archive: Path) -> None:
+    with Deployment() as deployment:
+        report = deployment.unpack(archive)
+        setup = report["setup"] | {"daemons": dict.fromkeys(report["setup"]["daemons"], (NEXT,)), "app": None}
+        deployment.set_clock(setup["written"] + SOON)
+        for name in setup["daemons"]:
+            kill_during_migration("run", "--data", name)
+
+        deployment.start_soon(setup)
+        deployment.check_answers({request: answer for request, answer in report["soon"].items() if request != "app"})
