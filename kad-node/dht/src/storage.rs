@@ -20,6 +20,7 @@ mod writer;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -84,6 +85,8 @@ pub struct Storage {
     is_closing: watch::Sender<bool>,
     /// The records with versions that readers see since the latest flushes.
     pub(super) change_log: watch::Receiver<ChangeLog>,
+    /// The damaged records that the latest attempt could not restore.
+    pub(super) unrestorable: AtomicUsize,
 }
 
 impl Storage {
@@ -99,6 +102,7 @@ impl Storage {
             is_in_memory: writer.is_in_memory,
             is_closing,
             change_log: writer.change_log.subscribe(),
+            unrestorable: AtomicUsize::new(0),
         };
         let reporter = tasks.clone();
         tasks.spawn_finite(writer::TASK, async move {

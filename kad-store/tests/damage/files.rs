@@ -21,8 +21,8 @@ struct Files {
 impl Files {
     fn with_records(count: u64) -> Self {
         let record = |number: u64| {
-            let value = noise(number, if number % 9 == 0 { 5000 } else { 100 });
-            if number % 3 == 0 {
+            let value = noise(number, if number.is_multiple_of(9) { 5000 } else { 100 });
+            if number.is_multiple_of(3) {
                 Record::immutable(&value, NOW + HOUR, &rules(), NOW).unwrap()
             } else {
                 pair(1, &number.to_string(), 0, Some(&value), HOUR)
@@ -92,9 +92,9 @@ impl Files {
         self.count_unreadable(&store);
         // A commit that conflicts makes the store read its rows again.
         let mut settle = || {
-            store
-                .check_damage()
-                .and_then(|_| store.expire(NOW, 1).and(store.check()))
+            store.check_damage()?;
+            store.expire(NOW, 1)?;
+            store.check()
         };
         settle().or_else(|_| settle()).unwrap();
         let unreadable = self.count_unreadable(&store);
@@ -140,7 +140,8 @@ fn rows_of(record: &Record, file: &[u8]) -> Vec<usize> {
 fn a_zeroed_page_costs_only_the_bodies_on_it_or_the_store_is_refused() {
     let files = Files::with_records(160);
     let intact = fs::read(files.path("records")).unwrap();
-    let (mut salvaged, mut refused) = (0, 0);
+    let mut salvaged = 0;
+    let mut refused = 0;
     for (number, page) in intact.chunks(PAGE_BYTES).enumerate() {
         if page.iter().all(|byte| *byte == 0) {
             continue;
@@ -148,7 +149,7 @@ fn a_zeroed_page_costs_only_the_bodies_on_it_or_the_store_is_refused() {
         let mut bytes = intact.clone();
         bytes[number * PAGE_BYTES..][..PAGE_BYTES].fill(0);
         let copy = files.with_database(&bytes);
-        println!("page {number}");
+        eprintln!("page {number}");
 
         let Ok(store) = copy.open() else {
             refused += 1;
@@ -171,7 +172,7 @@ fn a_flipped_bit_in_the_key_of_any_row_loses_no_lease() {
             let mut bytes = intact.clone();
             bytes[offset + [0, 1, 7, 20, 32][number % 5]] ^= 0x80 >> (number % 3);
             let copy = files.with_database(&bytes);
-            println!("record {number} at {offset}");
+            eprintln!("record {number} at {offset}");
             copy.assert_heals(copy.open().unwrap());
         }
     }

@@ -107,7 +107,7 @@ impl History {
         for step in 0..STEPS {
             history.change_some_pairs().await?;
             let fault = *FAULTS.choose(&mut history.rng).unwrap();
-            println!("seed {seed}, step {step}: {fault:?}");
+            eprintln!("seed {seed}, step {step}: {fault:?}");
             let survived = history.survive(fault).await;
             survived.map_err(|violation| format!("step {step}, {fault:?}: {violation}"))?;
         }
@@ -365,7 +365,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Verdict {
 fn check(seeds: impl Iterator<Item = u64>) {
     let violation = |seed| Some(format!("seed {seed}, {}", run(seed, None).err()?));
     let violations = seeds.filter_map(violation);
-    let violations = Vec::from_iter(violations.inspect(|violation| println!("{violation}")));
+    let violations = Vec::from_iter(violations.inspect(|violation| eprintln!("{violation}")));
     assert!(violations.is_empty(), "{violations:#?}");
 }
 

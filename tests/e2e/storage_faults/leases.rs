@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use kad_core::record::{Checked, RecordType};
 use kad_core::{Key, RecordTypeId, UnixTime};
+use kad_node::cluster::LeaveError;
 use kad_node::diagnostics::{HealthProblem, HealthState};
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, ModePolicy, NetworkKind, Node, NodeError, topic_key};
@@ -249,6 +250,14 @@ fn a_record_without_an_intact_replica_is_an_error_until_it_is_dropped() {
         let export = node.pairs().local(true).export("").await.unwrap();
         let lines: Vec<bool> = export.map(|line| line.is_ok()).collect().await;
         assert_eq!(lines, [&[true; 9][..], &[false]].concat());
+
+        // A peer that never had the record changes nothing.
+        let builder = Node::builder().network_kind(NetworkKind::Cluster);
+        network.start(builder).await.unwrap();
+        network.sleep(MINUTE).await;
+        node.diagnostics().ready().await.unwrap();
+        let left = node.cluster().leave(|_| ()).await;
+        assert!(matches!(left, Err(LeaveError::Damaged { records: 1 })));
 
         assert_eq!(node.local_store().drop_damaged().await.unwrap(), 1);
         assert!(node.get(NAME).await.unwrap().is_none());

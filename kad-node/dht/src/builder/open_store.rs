@@ -130,6 +130,13 @@ impl Builder {
                     identity::write_new(&path, &keypair)?;
                 }
                 let (mut store, calls) = builder.claim(backend, &hooks, &rules)?;
+                store.set_authors(
+                    builder
+                        .signers
+                        .iter()
+                        .chain([&keypair])
+                        .map(Keypair::node_id),
+                );
 
                 let now = builder.environment.now();
                 store.set_time(now);
@@ -237,8 +244,6 @@ impl Builder {
             }
         };
         store.set_rules(rules.clone());
-        let signers = self.signers.iter().map(|signer| signer.node_id());
-        store.set_authors(signers.chain(identity.node));
         if let Some(put_rule) = self.put_rule.0.clone() {
             store = store.with_put_rule(put_rule);
         }

@@ -4,6 +4,7 @@
 //! them, and may expire within seconds, so each damaged record gets a read of its own.
 
 use std::future::pending;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
@@ -42,10 +43,7 @@ impl LocalStore<'_> {
     /// [`NodeError::Store`] or [`NodeError::Stopped`]. Some records may have been dropped.
     pub async fn drop_damaged(self) -> Result<u64, NodeError> {
         let inner = &self.node.inner;
-        // The writer may not have flagged the damage that the latest reads have found.
-        inner.storage.check_damage();
-        inner.storage.enqueue(|_| Ok(())).await.await?;
-        self.node.restore_all().await;
+        self.node.restore_now().await?;
 
         let mut dropped = 0;
         let mut page = inner.reader.damaged(None, PAGE_SIZE);
@@ -92,6 +90,25 @@ impl Node {
         }
     }
 
+    /// Whether the store has damaged records that no attempt has failed to restore. A record that is
+    /// lost everywhere does not count, or it would keep all its holders from being ready.
+    pub(super) fn is_restoring(&self) -> bool {
+        let unrestorable = self.inner.storage.unrestorable.load(Ordering::Relaxed);
+        self.inner.reader.count_damaged() > unrestorable
+    }
+
+    /// Makes one attempt for each record that a read has found damaged, and returns the number of
+    /// records that stay damaged.
+    pub(super) async fn restore_now(&self) -> Result<usize, NodeError> {
+        // The writer may not have flagged the damage that the latest reads have found.
+        let storage = &self.inner.storage;
+        storage.check_damage();
+        storage.enqueue(|_| Ok(())).await.await?;
+
+        self.restore_all().await;
+        Ok(self.inner.reader.count_damaged())
+    }
+
     async fn next_contact(&self) {
         let mut events = self.events();
         loop {
@@ -105,12 +122,14 @@ impl Node {
 
     /// Makes one attempt for each damaged record.
     async fn restore_all(&self) {
+        let mut failed = 0;
         let mut page = self.inner.reader.damaged(None, PAGE_SIZE);
         while let Some(&last) = page.last() {
             let attempts = stream::iter(page).map(|slot| self.restore(slot));
             let results: Vec<_> = attempts.buffer_unordered(MAX_READS).collect().await;
 
-            let restored = results.into_iter().flatten().count();
+            let restored = results.iter().flatten().count();
+            failed += results.len() - restored;
             if restored > 0 {
                 tracing::info!(restored, "damaged records were restored from other nodes");
                 // A repair also looks for due leases, which a restored lease may be by now.
@@ -121,6 +140,8 @@ impl Node {
             }
             page = self.inner.reader.damaged(Some(last), PAGE_SIZE);
         }
+        let storage = &self.inner.storage;
+        storage.unrestorable.store(failed, Ordering::Relaxed);
     }
 
     /// Reads a record from its holders, and offers it to the store; `None` unless it is stored.

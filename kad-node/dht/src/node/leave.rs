@@ -82,6 +82,12 @@ pub enum LeaveError {
         /// The number of storing nodes without this node.
         remaining: usize,
     },
+    /// Records are damaged here, and no other node has them. The error of the disk may pass.
+    #[error("{records} damaged record{} cannot be handed over", if *.records == 1 { "" } else { "s" })]
+    Damaged {
+        /// The number of these records.
+        records: u64,
+    },
     /// The other nodes refused records, or failed.
     #[error("the other nodes did not take all records: replicas of {} are still missing", .0.under_replicated)]
     NotTaken(ReplicaCensus),
@@ -147,7 +153,8 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent;
-    /// [`LeaveError::MajorityAbsent`], [`LeaveError::NotTaken`]. The node then stores records again.
+    /// [`LeaveError::MajorityAbsent`], [`LeaveError::NotTaken`], [`LeaveError::Damaged`]. The node then
+    /// stores records again.
     ///
     /// # Cancel safety
     /// Dropping the future makes the node store records again. Replicas that were sent stay.
@@ -208,6 +215,14 @@ impl Cluster<'_> {
                 None => return Err(NodeError::from(QueryError::Incomplete).into()),
             }
         };
+
+        // The census leaves damaged records out. Another node has each record that can be restored.
+        if self.node.inner.reader.count_damaged() > 0 {
+            let records = self.node.restore_now().await? as u64;
+            if records > 0 {
+                return Err(LeaveError::Damaged { records });
+            }
+        }
 
         // Check again, because more nodes may have failed or left during the handover.
         self.check_absent_nodes().await?;

@@ -52,7 +52,7 @@ impl Diagnostics<'_> {
     /// A storing node has its records once it has compared its store with the other holders, and has
     /// fetched what was missing. It does so after each start, and after it has been without a majority
     /// or its store has failed. If nothing is missing, that takes a few round trips. A client has
-    /// nothing to fetch.
+    /// nothing to fetch. A damaged record counts as missing until one attempt to restore it has failed.
     ///
     /// While the node is not ready, a call hurries its next attempt to join or to fetch, and waits up
     /// to 0.5 s for a fetch.
@@ -106,8 +106,7 @@ impl Diagnostics<'_> {
             JoinState::Joined | JoinState::Alone => return Err(NotReady::NoQuorum),
         }
 
-        // Records whose bodies were lost still look present in a comparison.
-        if !has_caught_up || node.inner.storage.stats().lost > 0 {
+        if !has_caught_up || node.is_restoring() {
             return Err(NotReady::Fetching);
         }
         for application in &node.inner.applications {

@@ -309,6 +309,8 @@ impl From<LeaveError> for Problem {
             ),
             LeaveError::NotTaken(_) => problem(Code::QuorumNotMet)
                 .with_hint("'kad-node status' on each node says what to do"),
+            LeaveError::Damaged { .. } => problem(Code::StoreFailed)
+                .with_hint("check the disk, or give them up with 'kad-node admin drop-damaged'"),
             LeaveError::Node(error) => error.into(),
             _ => problem(Code::Internal),
         }
