@@ -85,6 +85,8 @@ pub(crate) struct AntiEntropy<A> {
     storing: Option<NodeId>,
     /// Records that were transferred.
     transferred: u64,
+    /// Whether the local store has accepted a fetched record, even if a census has sent it first.
+    has_accepted: bool,
     /// For each segment, the largest amount by which a peer's record count exceeded the local
     /// count.
     surplus: BTreeMap<Segment, u32>,
@@ -192,6 +194,7 @@ impl<A: Address> AntiEntropy<A> {
             sessions: Vec::new(),
             storing: None,
             transferred: 0,
+            has_accepted: false,
         }
     }
 
@@ -315,7 +318,7 @@ impl<A: Address> AntiEntropy<A> {
     /// Whether a trusted peer had more than twice the records of this node, and they are arriving.
     /// Writes that are in flight do not explain such a difference.
     pub(crate) fn was_far_behind(&self) -> bool {
-        self.kind.is_trusted() && self.transferred > 0 && sum(&self.surplus) > sum(&self.held)
+        self.kind.is_trusted() && self.has_accepted && sum(&self.surplus) > sum(&self.held)
     }
 
     /// Returns the next peer to compare with and its segments, or `None` if no session should start
@@ -569,6 +572,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
             (State::Writing(fetching), StoreReply::Put(verdicts)) => {
                 let stored = count(&verdicts, Verdict::Stored);
                 self.transferred += stored as u64;
+                self.has_accepted |= verdicts.iter().any(Verdict::is_acknowledgement);
                 session.count_transferred(stored);
 
                 if !fetching.rest.is_empty() {

@@ -57,7 +57,7 @@ fn leaving_fails_if_no_peer_takes_a_record_and_a_forced_leave_claims_no_replica(
         &format!("POST /v1/leave?confirm={}", leaving.id),
         &format!("Host: localhost\r\nAuthorization: Bearer {}", token.trim()),
     );
-    assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+    assert!(response.starts_with("HTTP/1.1 502"), "{response}");
 
     assert!(leaving.run(&["admin", "leave", "--force"]).status.success());
     let (status, last) = leaving.wait();

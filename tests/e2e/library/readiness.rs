@@ -324,16 +324,9 @@ fn empty_nodes_are_not_ready_while_they_fetch_from_a_node_that_returns_after_the
         until_ready(&network, &first).await;
 
         network.restart(&nodes[2]).await.unwrap();
-        while first
-            .diagnostics()
-            .stats()
-            .await
-            .unwrap()
-            .core
-            .records_pulled
-            == 0
-        {
-            assert!(network.elapsed() < 10 * MINUTE);
+        while first.diagnostics().ready().await.is_ok() {
+            let stats = first.diagnostics().stats().await.unwrap();
+            assert!(network.elapsed() < 5 * MINUTE, "{stats:?}");
             network.sleep(Duration::from_millis(100)).await;
         }
         assert!(missing(&first, &keys).await > 0);
