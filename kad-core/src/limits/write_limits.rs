@@ -32,7 +32,8 @@ const MAX_LIMITED_RECORDS: usize = 1024;
 #[derive(Debug)]
 pub struct WriteLimits {
     burst: u64,
-    interval: Duration,
+    /// Half the size of a `Duration`, as the memory of a state machine is limited.
+    interval_micros: u64,
     buckets: BTreeMap<(Slot, Source), TokenBucket>,
 }
 
@@ -41,9 +42,14 @@ impl WriteLimits {
     /// no limit.
     #[must_use]
     pub const fn new(burst: usize, interval: Duration) -> Self {
+        let micros = interval.as_micros();
         Self {
             burst: burst as u64,
-            interval,
+            interval_micros: if micros > u64::MAX as u128 {
+                u64::MAX
+            } else {
+                micros as u64
+            },
             buckets: BTreeMap::new(),
         }
     }
@@ -51,7 +57,7 @@ impl WriteLimits {
     /// The number of versions that may be stored now for this sender.
     #[must_use]
     pub fn available(&self, slot: &Slot, source: Source, now: Instant) -> usize {
-        let full = TokenBucket::new(self.burst, 1, self.interval);
+        let full = self.full_bucket();
         let bucket = self.buckets.get(&bucket_key(*slot, source));
         let available = bucket.unwrap_or(&full).available(now);
         available.try_into().unwrap_or(usize::MAX)
@@ -61,7 +67,7 @@ impl WriteLimits {
     /// longer, by a second burst at most, because another peer may have replayed its whole history
     /// to a node that held none of it.
     pub fn record(&mut self, slot: Slot, source: Source, now: Instant) {
-        if self.interval == Duration::ZERO {
+        if self.interval_micros == 0 {
             return;
         }
         let key = bucket_key(slot, source);
@@ -76,8 +82,12 @@ impl WriteLimits {
                 self.buckets.remove(&first);
             }
         }
-        let full = TokenBucket::new(self.burst, 1, self.interval);
+        let full = self.full_bucket();
         self.buckets.entry(key).or_insert(full).take(now, 1);
+    }
+
+    fn full_bucket(&self) -> TokenBucket {
+        TokenBucket::new(self.burst, 1, Duration::from_micros(self.interval_micros))
     }
 }
 
