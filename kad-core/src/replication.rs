@@ -115,6 +115,9 @@ pub(crate) struct Replication {
     /// Additional scans for leased records that are due within two scan intervals. They are at
     /// whole seconds, which bounds their number.
     early_scans: BTreeSet<Instant>,
+    /// The next scan [for short leases](Self::scan_for_short_leases), and its seconds since the first.
+    next_short_scan: Instant,
+    short_scan_secs: u8,
     /// Whether the store is reading due records.
     pub(crate) is_scanning: bool,
     /// Whether more records are likely due than the last scan returned.
@@ -151,6 +154,8 @@ impl Replication {
             next_census: now + rng.with_jitter(census_interval(config)),
             next_heartbeat: first_heartbeat(config.network_kind, now),
             early_scans: BTreeSet::new(),
+            next_short_scan: Instant::MAX,
+            short_scan_secs: 0,
             is_scanning: false,
             more_due: false,
             scan_after: None,
@@ -169,6 +174,7 @@ impl Replication {
         let next = self
             .next_expiry
             .min(self.next_scan)
+            .min(self.next_short_scan)
             .min(self.next_repair)
             .min(self.next_heartbeat);
         self.early_scans
@@ -191,7 +197,9 @@ impl Replication {
     pub(crate) fn poll_scan(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
         let is_early = self.early_scans.first().is_some_and(|&scan| scan <= now);
         self.early_scans.retain(|&scan| scan > now);
-        let is_due = poll(&mut self.next_scan, scan_interval(config), rng, now) || is_early;
+        let is_short = self.poll_short_scan(config, now);
+        let is_regular = poll(&mut self.next_scan, scan_interval(config), rng, now);
+        let is_due = is_early || is_short || is_regular;
         self.more_due |= is_due;
         is_due
     }
@@ -201,12 +209,27 @@ impl Replication {
     ///
     /// A lease that is due in t seconds has at least t seconds left by then. So the gaps between the
     /// scans can grow, to half of the time since `now`.
-    pub(crate) fn scan_for_short_leases(&mut self, config: &Config, now: Instant) {
-        let start = now.as_micros().div_ceil(1_000_000);
-        let delays = core::iter::successors(Some(0), |delay| Some(delay + 1.max(delay / 2)));
-        let delays = delays.take_while(|delay| *delay <= 2 * scan_interval(config).as_secs());
-        self.early_scans
-            .extend(delays.map(|delay| Instant::ZERO + Duration::from_secs(start + delay)));
+    pub(crate) fn scan_for_short_leases(&mut self, now: Instant) {
+        // Whole seconds bound the number of scans.
+        let secs = now.as_micros().div_ceil(1_000_000);
+        self.next_short_scan = Instant::ZERO + Duration::from_secs(secs);
+        self.short_scan_secs = 0;
+    }
+
+    fn poll_short_scan(&mut self, config: &Config, now: Instant) -> bool {
+        if now < self.next_short_scan {
+            return false;
+        }
+
+        let gap = (self.short_scan_secs / 2).max(1);
+        self.short_scan_secs = self.short_scan_secs.saturating_add(gap);
+        let is_needed = u64::from(self.short_scan_secs) <= 2 * scan_interval(config).as_secs();
+        self.next_short_scan = if is_needed {
+            now + Duration::from_secs(gap.into())
+        } else {
+            Instant::MAX
+        };
+        true
     }
 
     /// Delays the next regular scan, because it would send the same records in vain.

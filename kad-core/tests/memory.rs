@@ -112,16 +112,20 @@ fn a_machine_without_contacts_takes_two_and_a_half_kibibytes() {
 fn a_machine_in_a_network_of_100_000_nodes_takes_22_kibibytes() {
     let config = Arc::new(Config::default());
     let mut outbox = Outbox::new();
-    drop(full(&mut outbox, &config)); // The outbox has grown; it is the driver's, for any number of machines.
-    let before = HELD.get();
-    let mut machine = full(&mut outbox, &config);
-    // Run a lookup first, so that all scratch memory is allocated.
-    let command = Command::FindNode {
-        target: Key::default(),
+    let mut after_a_lookup = || {
+        let mut machine = full(&mut outbox, &config);
+        // The lookup allocates all scratch memory.
+        let command = Command::FindNode {
+            target: Key::default(),
+        };
+        let query = machine.query(now(1_000_000), command, &mut outbox);
+        machine.handle(now(1_000_000), Input::Cancel { query }, &mut outbox);
+        while outbox.pop().is_some() {}
+        machine
     };
-    let query = machine.query(now(1_000_000), command, &mut outbox);
-    machine.handle(now(1_000_000), Input::Cancel { query }, &mut outbox);
-    while outbox.pop().is_some() {}
+    drop(after_a_lookup()); // The outbox has grown; it is the driver's, for any number of machines.
+    let before = HELD.get();
+    let machine = after_a_lookup();
     let heap = HELD.get().wrapping_sub(before);
     let whole = heap + size_of_val(&machine);
     eprintln!(

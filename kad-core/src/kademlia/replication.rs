@@ -79,8 +79,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn scan_for_short_leases(&mut self) {
-        self.replication
-            .scan_for_short_leases(&self.config, self.now.monotonic);
+        self.replication.scan_for_short_leases(self.now.monotonic);
         self.set_maintenance_timer();
     }
 
