@@ -185,8 +185,13 @@ impl Reader {
     pub fn count_damaged(&self) -> usize {
         // The writer flags a suspect before it forgets the suspicion, so this order misses none.
         let tables = self.0.tables();
-        let suspects = tables.map_or(0, |tables| tables.findings.suspects.lock().len());
-        suspects + self.0.index().damaged.len()
+        let suspects = tables.map(|tables| tables.findings.suspects.lock().clone());
+        let index = self.0.index();
+        suspects
+            .unwrap_or_default()
+            .difference(&index.damaged)
+            .count()
+            + index.damaged.len()
     }
 
     /// The first `limit` slots after `after` whose records are [flagged](Entry::is_damaged) as

@@ -561,6 +561,8 @@ impl Store {
                     is_held,
                     is_retained: replica.is_retained || old.is_some_and(|old| old.is_retained),
                     is_protected,
+                    // A disk may accept a record, and fail to read it again.
+                    is_damaged: old.is_some_and(|old| old.is_damaged),
                     source,
                     ..replica
                 };
@@ -616,6 +618,9 @@ impl Store {
         self.disk.data = self.disk.data.saturating_sub(growth);
         self.disk.small_signed = self.disk.small_signed.saturating_sub(growth);
         self.change(slot, before, Some(entry), body);
+        if entry.is_damaged {
+            self.tables.findings.suspects.lock().insert(slot);
+        }
         Ok(None)
     }
 

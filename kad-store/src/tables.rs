@@ -28,8 +28,8 @@ pub(crate) struct Tables {
 /// Damage that a read has met, and that the writer has not handled yet.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// The records whose bodies could not be read, and that are not flagged as damaged. Each has an
-    /// entry, which bounds their number.
+    /// The records whose flag may be wrong: intact records that could not be read, and damaged records
+    /// that were written. Each has an entry, which bounds their number.
     pub(crate) suspects: Mutex<BTreeSet<Slot>>,
     /// Whether an entry or an index by time is damaged.
     pub(crate) has_damaged_rows: AtomicBool,

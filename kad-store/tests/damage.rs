@@ -95,6 +95,8 @@ fn a_damaged_record_is_unlisted_also_after_a_restart_until_a_replica_restores_it
 
         let verdict = commit(&mut store, Put::sent_by(&record, PEER));
         assert_eq!(verdict, Verdict::Stored);
+        assert_eq!(store.reader().count_damaged(), 1, "it was not read yet");
+        assert_eq!(store.check_damage().unwrap(), []);
         assert_eq!(store.reader().count_damaged(), 0);
         assert_eq!(listed(&store, record.replicas()), 1);
         let stored = store.reader().get(&record.slot()).unwrap().unwrap();

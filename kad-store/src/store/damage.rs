@@ -7,10 +7,11 @@
 //!                 a read fails                  the next read fails too
 //!   intact ─────────────────────► suspect ───────────────────────────────► flagged
 //!     ▲                                                                       │
-//!     └────────── a read succeeds, or a version arrives that is not older ────┘
+//!     └─────────────────────────── a read succeeds ───────────────────────────┘
 //! ```
 //!
 //! A flagged record is left out of the fingerprints, so repair fetches it like a missing record.
+//! A version that is not older replaces its bytes, which the next check reads.
 
 use std::cmp::Ordering;
 
@@ -43,8 +44,8 @@ impl Store {
     /// read any. Costs nothing in a store without damage.
     ///
     /// A flagged record keeps its bytes, its lease and its space. Peers see it as missing, and any
-    /// version that is not older replaces it. [`Reader::damaged`](crate::Reader::damaged) lists such
-    /// records.
+    /// version that is not older replaces it; the next call then clears the flag.
+    /// [`Reader::damaged`](crate::Reader::damaged) lists such records.
     ///
     /// # Errors
     /// As for [`flush`](Self::flush). The next call checks the same records.

@@ -64,7 +64,7 @@ impl Node {
             loop {
                 damage.mark_unchanged();
                 self.restore_all().await;
-                // A disk may accept each record, and fail to read it again.
+                // The reads of an attempt can find new damage, which must not cause a busy loop.
                 sleep(MIN_RETRY_DELAY).await;
 
                 let retry = async {
@@ -101,9 +101,7 @@ impl Node {
     /// records that stay damaged.
     pub(super) async fn restore_now(&self) -> Result<usize, NodeError> {
         // The writer may not have flagged the damage that the latest reads have found.
-        let storage = &self.inner.storage;
-        storage.check_damage();
-        storage.enqueue(|_| Ok(())).await.await?;
+        self.inner.storage.enqueue(|_| Ok(())).await.await?;
 
         self.restore_all().await;
         Ok(self.inner.reader.count_damaged())
@@ -144,7 +142,8 @@ impl Node {
         storage.unrestorable.store(failed, Ordering::Relaxed);
     }
 
-    /// Reads a record from its holders, and offers it to the store; `None` unless it is stored.
+    /// Reads a record from its holders, and offers it to the store; `None` unless it can then
+    /// be read.
     async fn restore(&self, slot: Slot) -> Option<()> {
         let read = match slot.kind {
             Kind::Immutable => Read::Large,
@@ -171,9 +170,14 @@ impl Node {
             .put(vec![record.into()], origin, UnixTime::NEVER, |reply| {
                 drop(done.send(reply));
             });
-        match reply.await.ok()? {
-            StoreReply::Put(verdicts) if verdicts == [Verdict::Stored] => Some(()),
-            _ => None,
+        let StoreReply::Put(verdicts) = reply.await.ok()? else {
+            return None;
+        };
+        if verdicts != [Verdict::Stored] {
+            return None;
         }
+
+        let read_back = self.read_store(move |reader| reader.get(&slot)).await;
+        read_back.ok().map(drop)
     }
 }

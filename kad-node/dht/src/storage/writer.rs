@@ -218,7 +218,6 @@ impl Writer {
 
         // Called for its side effect: it checks a failed store again if a retry is due.
         self.works();
-        self.check_damage();
         self.maintain();
         self.next_upkeep()
     }
@@ -258,7 +257,6 @@ impl Writer {
                 }
                 Write::CheckDamage => {
                     self.flush();
-                    self.check_damage();
                 }
                 Write::Check => self.check(),
             }
@@ -560,6 +558,9 @@ impl Writer {
         self.unflushed.clear();
         self.hooks.iter().for_each(|hook| hook.on_flushed());
         self.report_rows();
+
+        // A write that restores a record is answered only after the record has lost its flag.
+        self.check_damage();
 
         for (done, reply) in self.replies.drain(..) {
             done(if flushed { reply } else { StoreReply::Failed });
