@@ -57,6 +57,8 @@ pub(super) struct Query {
     slow_read: Option<Reading>,
     /// The error with which the local read has failed.
     read_error: Option<NodeError>,
+    /// Whether the query counts replicas. A damaged local replica is then simply not counted.
+    is_count: bool,
 }
 
 impl Driver {
@@ -80,6 +82,13 @@ impl Driver {
                 ..
             }
         );
+        let is_count = matches!(
+            command,
+            Command::Get {
+                read: Read::CountReplicas,
+                ..
+            }
+        );
         let repeatable = is_value.then(|| command.clone());
         self.run_query(
             command,
@@ -90,6 +99,7 @@ impl Driver {
                 repeatable,
                 slow_read: None,
                 read_error: None,
+                is_count,
             },
         );
     }
@@ -166,7 +176,10 @@ impl Driver {
     }
 
     pub(super) fn on_failed_read(&mut self, query: QueryId, id: StoreId, error: NodeError) {
-        if let Some(query) = self.queries.get_mut(&query) {
+        let is_damage = matches!(&error, NodeError::Store(cause) if matches!(**cause, StoreError::Corrupt { .. }));
+        if let Some(query) = self.queries.get_mut(&query)
+            && !(query.is_count && is_damage)
+        {
             query.read_error = Some(error);
         }
         let reply = StoreReply::Failed;
