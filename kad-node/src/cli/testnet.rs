@@ -10,10 +10,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+use std::{fs, io};
 
 use kad_core::{Key, NodeId};
 use nix::sys::resource::{Resource, getrlimit, rlim_t};
 use serde::Serialize;
+use tempfile::TempDir;
 
 use self::content::Content;
 use self::network::{Holders, Network};
@@ -92,12 +94,11 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let mut signals = Signals::new()?;
     let content = signals.interruptible(Content::of(&args)).await?;
     check_file_limit(&args)?;
-    // Dropping it removes the directory, also after an error or a signal.
-    let directory = tempfile::tempdir().map_err(|error| {
+    let directory = Directory::create().map_err(|error| {
         Failure::usage(format!("a temporary directory cannot be created: {error}"))
             .with_hint("name a writable directory with TMPDIR")
     })?;
-    let demo = demonstrate(&args, &content, directory.path());
+    let demo = demonstrate(&args, &content, &directory.path);
     let (report, network) = signals.interruptible(demo).await?;
     let output = Output::json_only(&report);
     signals.interruptible(output.print()).await?;
@@ -106,7 +107,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
             &network,
             &content,
             report.key,
-            directory.path(),
+            &directory.path,
             &mut signals,
         )
         .await?;
@@ -114,6 +115,28 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     // The nodes have nothing to save, and an orderly shutdown would publish a record for each.
     drop(network);
     Ok(Output::default())
+}
+
+/// A temporary directory, which is removed also after an error or a signal.
+struct Directory {
+    path: PathBuf,
+    parent: TempDir,
+}
+
+impl Directory {
+    fn create() -> io::Result<Self> {
+        let parent = tempfile::tempdir()?;
+        let path = parent.path().join("data");
+        fs::create_dir(&path)?;
+        Ok(Self { path, parent })
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // The stores may still be closing, and would write their deleted files again.
+        let _ = fs::rename(&self.path, self.parent.path().join("deleted"));
+    }
 }
 
 /// Raises the limit on open files as far as it can, and fails if that is too low.

@@ -338,8 +338,9 @@ impl DatabaseFile {
 
 impl Drop for DatabaseFile {
     fn drop(&mut self) {
-        // The records of a deleted file end with its last handle.
+        // The records of a deleted file end with its last handle. A deleted directory is deliberate.
         if self.location() == Location::Deleted
+            && self.path.with_file_name(".").exists()
             && let Err(error) = self.check()
         {
             tracing::error!(error = %ErrorChain(&error), "the records of the store are lost");

@@ -95,7 +95,10 @@ fn an_interrupted_test_network_removes_its_stores() {
     let child = command.env("TMPDIR", temporary.path()).spawn().unwrap();
     until("several stores exist", || {
         let directory = fs::read_dir(temporary.path()).unwrap().next();
-        directory.is_some_and(|directory| count_entries(&directory.unwrap().path()) >= 3)
+        directory.is_some_and(|directory| {
+            let stores = fs::read_dir(directory.unwrap().path().join("data"));
+            stores.is_ok_and(|stores| stores.count() >= 3)
+        })
     });
     interrupt(&child);
     let interrupted = outcome(child);
