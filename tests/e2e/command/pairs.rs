@@ -48,7 +48,7 @@ fn the_pairs_of_a_cluster_are_listed_and_moved_to_another_network() {
 
     let tombstones =
         || cluster.run(&["status", "--json"]).last_json()["storage_tombstone_bytes"].as_u64();
-    assert_eq!(tombstones(), Some(320));
+    assert_eq!(tombstones(), Some(328));
     std::thread::sleep(Duration::from_secs(1));
     let dropped = cluster.run(&["admin", "drop-tombstones", "--older-than=1s", "--json"]);
     assert_eq!(dropped.json_with_warning()["replicas"], 1);

@@ -104,7 +104,8 @@ async fn datagrams_after(silenced: bool, end: End) -> u64 {
     }
     match end {
         End::Shutdown => {
-            soon(killed.shutdown()).await.unwrap();
+            // A silenced node cannot hand its record over.
+            assert_eq!(soon(killed.shutdown()).await.is_err(), silenced);
         }
         End::Dropped => drop(killed),
     }
