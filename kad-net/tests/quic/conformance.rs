@@ -64,6 +64,7 @@ impl Factory for Quic {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/run"]
 async fn the_quic_transport_conforms() {
     assert_eq!(conformance::run(&Quic::new()).await, Ok(()));
 }

@@ -263,6 +263,7 @@ async fn udp_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
 
 /// A path times out after 15 seconds of silence, so the connection has none for a while.
 #[tokio::test]
+#[ignore = "slow: .ci/run"]
 async fn an_outage_longer_than_the_path_timeout_loses_no_data() {
     let a = node(1);
     let b = node(2);

@@ -201,7 +201,7 @@ async fn two_peers_behind_nats_are_relayed_immediately_and_direct_soon_after() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
+#[ignore = "slow: .ci/run"]
 async fn without_a_direct_path_a_new_circuit_replaces_one_that_is_used_up() {
     let mut narrow = generous_relay();
     narrow.circuit_bytes = 300_000;

@@ -38,7 +38,7 @@ async fn a_relay_that_leaves_is_replaced_by_another() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
+#[ignore = "slow: .ci/run"]
 async fn a_relay_that_falls_silent_is_replaced_by_another() {
     let servers: Vec<_> = (67..72).map(server).collect();
     let client = client_of(72, &servers).await;
