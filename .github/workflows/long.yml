@@ -16,7 +16,7 @@ jobs:
       matrix:
         suite:
           - slow
-          - storage
+          - histories
           - year
           - churn
           - upgrade

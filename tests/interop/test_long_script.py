@@ -21,13 +21,15 @@ touch target/"$(basename "$0")"
 
 
 class Repository:
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, groups: dict[str, list[str]]) -> None:
         self.root = root
         (root / ".ci").mkdir()
         (root / "target").mkdir()
         (root / ".gitignore").write_text("target/\n")
         shutil.copy(CI / "steps.sh", root / ".ci")
-        script = re.sub(r"(?m)^SUITES=.*", f"SUITES=({' '.join(SUITES)})", (CI / "long").read_text())
+        script = (CI / "long").read_text()
+        for group, suites in groups.items():
+            script = re.sub(rf"(?m)^{group}=.*", f"{group}=({' '.join(suites)})", script)
         for name, text in {"long": script, **dict.fromkeys(SUITES, STUB)}.items():
             (root / ".ci" / name).write_text(text)
             (root / ".ci" / name).chmod(0o755)
@@ -56,10 +58,28 @@ class Repository:
         return ended.returncode == 0, runs.read_text().split(), ended.stdout
 
 
-@pytest.fixture
-def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
+@pytest.fixture(autouse=True)
+def default_target(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("CARGO_TARGET_DIR", raising=False)
-    return Repository(tmp_path)
+
+
+@pytest.fixture
+def repository(tmp_path: Path) -> Repository:
+    return Repository(tmp_path, {"BACKGROUND": [], "FOREGROUND": SUITES[:2], "ALONE": SUITES[2:]})
+
+
+@pytest.mark.parametrize("result", ["true", "false"])
+def test_background_suites_run_beside_the_foreground_and_end_before_the_other_suites(
+    tmp_path: Path, result: str
+) -> None:
+    repository = Repository(tmp_path, {"BACKGROUND": ["fuzz"], "FOREGROUND": ["portability"], "ALONE": ["packaging"]})
+    wait_for = "timeout 20 sh -c 'until [ -e target/{} ]; do sleep 0.05; done' || exit 1".format
+    repository.set_suite("fuzz", f"touch target/began; {wait_for('seen')}; sleep 0.5; touch target/ended; {result}")
+    repository.set_suite("portability", f"{wait_for('began')}; touch target/seen")
+    repository.set_suite("packaging", "test -e target/ended")
+
+    has_passed, _, table = repository.long()
+    assert (has_passed, table.count("| passed")) == ((True, 3) if result == "true" else (False, 2))
 
 
 @pytest.mark.parametrize("stop", ["kill -KILL 0", "trap 'exit 2' INT; kill -INT 0"])

@@ -8,13 +8,13 @@
 //! The machines are suspended for most of each day. `KAD_HISTORY_SEEDS=7-9` selects the seeds.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::{panic, thread};
+use std::sync::Arc;
 
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinFilter};
 use kad_node::testing::{self, Network};
 use kad_node::{Content, Key, Kind, UnixTime};
+use kad_test_support::{check_seeds, seeds_from};
 
 use super::family::{DAY, LAPTOP, MAX_STORAGE, Machine, docs, pass, start_all};
 use super::pins::Counting;
@@ -35,37 +35,20 @@ const REPLICAS: usize = 3;
 #[ignore = "the gate runs it"]
 fn three_histories_of_members_keep_each_acknowledged_version() {
     // Seed 9 cuts a writer off for more than a week.
-    run_all([2, 3, 9].into_iter());
+    run_all([2, 3, 9]);
 }
 
 #[test]
-#[ignore = "slow: .ci/long year"]
+#[ignore = "slow: .ci/long histories"]
 fn many_histories_of_members_keep_each_acknowledged_version() {
-    let seeds = std::env::var("KAD_HISTORY_SEEDS").unwrap_or_else(|_| "4-103".to_owned());
-    let (first, last) = seeds.split_once('-').unwrap_or((&seeds, &seeds));
-    run_all(first.parse().unwrap()..=last.parse().unwrap());
+    run_all(seeds_from("KAD_HISTORY_SEEDS", 4..=103));
 }
 
-/// Runs three seeds at a time.
-fn run_all(seeds: impl Iterator<Item = u64> + Send) {
-    let seeds = Mutex::new(seeds);
-    let next = || seeds.lock().unwrap().next();
-    let failed = Mutex::new(Vec::new());
-    let run = || {
-        while let Some(seed) = next() {
-            let history = async |network| Box::pin(History::new(seed, network).await.run()).await;
-            if panic::catch_unwind(|| testing::run(seed, history)).is_err() {
-                failed.lock().unwrap().push(seed);
-            }
-        }
-    };
-    thread::scope(|scope| {
-        for _ in 0..3 {
-            scope.spawn(run);
-        }
+fn run_all(seeds: impl IntoIterator<Item = u64, IntoIter: Send>) {
+    check_seeds(seeds, 3, |seed| {
+        let history = async |network| Box::pin(History::new(seed, network).await.run()).await;
+        testing::run(seed, history);
     });
-    let failed = failed.into_inner().unwrap();
-    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
 }
 
 /// A fault that loses no data.

@@ -9,6 +9,7 @@ use std::fs;
 use std::io::Read as _;
 use std::process::Stdio;
 
+use kad_test_support::{check_seeds, seeds_from};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -275,13 +276,8 @@ impl Year {
 #[test]
 #[ignore = "slow: .ci/run and .ci/long year"]
 fn no_acknowledged_file_is_lost_in_the_operators_year() {
-    let seeds = std::env::var("KAD_YEAR_SEEDS").unwrap_or_else(|_| "1".to_owned());
-    let (first, last) = seeds.split_once('-').unwrap_or((&seeds, &seeds));
-    let seeds = first.parse::<u64>().unwrap()..=last.parse().unwrap();
-    let failed: Vec<u64> = seeds
-        .filter(|&seed| std::panic::catch_unwind(|| Year::run(seed)).is_err())
-        .collect();
-    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    // A year mostly waits for its daemons.
+    check_seeds(seeds_from("KAD_YEAR_SEEDS", 1..=1), 3, Year::run);
 }
 
 /// Stores a pseudorandom file of any size through the first machine, without a deadline. Returns

@@ -321,7 +321,7 @@ fn three_histories_lose_no_pair_and_revive_none() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn histories_of_up_to_25_nodes_lose_no_pair_and_revive_none() {
     let networks = [1, 2, 3, 5, 25]
         .into_iter()
@@ -332,7 +332,7 @@ fn histories_of_up_to_25_nodes_lose_no_pair_and_revive_none() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn histories_of_100_nodes_lose_no_pair_and_revive_none() {
     check_history(100, NetworkKind::Cluster, 100);
     check_history(101, NetworkKind::Open, 100);

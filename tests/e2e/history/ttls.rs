@@ -242,13 +242,13 @@ fn three_histories_of_each_kind_have_no_violation() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn a_hundred_histories_of_signed_records_have_no_violation() {
     (4..104).for_each(|seed| run(Subject::SignedRecord, seed));
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn a_hundred_histories_of_pairs_have_no_violation() {
     (4..104).for_each(|seed| run(Subject::Pair, seed));
 }

@@ -2,7 +2,7 @@
 //!
 //! A seed decides the ids, and the tactics of each round. The same honest operations run beside the
 //! adversary, and beside a subnet with the same ids that falls silent in each round.
-//! `KAD_ADVERSARY_SEEDS=7-7` chooses the seeds of the long test.
+//! `KAD_ADVERSARY_SEEDS=7-9` chooses the seeds of the long test.
 
 #![allow(clippy::print_stdout, reason = "the tests print their figures")]
 
@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, Contact, Decision, Kind, ModePolicy, Node, NodeId, topic_key};
+use kad_test_support::seeds_from;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -62,12 +63,11 @@ fn one_subnet_neither_fails_nor_delays_the_operations_of_60_subnets() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long attacks"]
+#[ignore = "slow: .ci/long histories"]
 fn many_adversaries_neither_fail_nor_delay_operations() {
-    let seeds = std::env::var("KAD_ADVERSARY_SEEDS").unwrap_or_else(|_| "4-7".to_owned());
-    let (first, last) = seeds.split_once('-').expect("seeds are FIRST-LAST");
+    let seeds = seeds_from("KAD_ADVERSARY_SEEDS", 4..=7);
     for honest in [3, 12, 60] {
-        check(honest, 8, first.parse().unwrap()..=last.parse().unwrap());
+        check(honest, 8, seeds.clone());
     }
 }
 

@@ -206,7 +206,7 @@ fn cells_are_read_after_each_node_was_replaced() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn cells_are_read_after_each_of_36_nodes_with_default_settings_was_replaced() {
     cells_outlast_their_nodes(36, &Node::builder());
 }

@@ -81,7 +81,7 @@ fn pieces_are_found_with_the_requests_of_one_lookup_among_100_nodes() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn pieces_are_found_with_the_requests_of_one_lookup_among_1000_nodes() {
     find_pieces_among(1000);
 }

@@ -93,7 +93,7 @@ impl Reads {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn the_120_servers_in_one_subnet_get_quorums_of_nodes_also_beside_a_stranger() {
     testing::run(11, async |network| {
         network.set_latency(LATENCY..=LATENCY);
@@ -227,7 +227,7 @@ fn the_ids_of_one_address_neither_fail_writes_nor_confirm_stale_reads() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn the_ids_of_one_address_decide_nothing_whatever_their_number() {
     attack_by_votes(&[(3, 5), (3, 100), (5, 40), (12, 100)]);
 }
@@ -264,7 +264,7 @@ fn attack_by_votes(sizes: &[(usize, u16)]) {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn the_25_ids_of_one_address_fail_no_record_of_a_large_batch() {
     for verdict in VERDICTS {
         testing::run(12, async |network| {

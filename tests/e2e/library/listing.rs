@@ -77,7 +77,7 @@ fn an_export_has_each_pair_of_a_cluster_once_and_an_import_restores_them() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long year"]
+#[ignore = "slow: .ci/long histories"]
 fn a_hundred_thousand_pairs_move_between_clusters_of_40_nodes() {
     check_round_trip(&cluster(), 40, 100_000);
 }

@@ -160,7 +160,7 @@ fn a_write_that_all_validators_refuse_or_postpone_fails_and_says_so() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn a_large_batch_fails_on_a_node_that_has_lost_its_network() {
     for kind in NETWORK_KINDS {
         testing::run(1, async |network| {
@@ -172,7 +172,7 @@ fn a_large_batch_fails_on_a_node_that_has_lost_its_network() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn a_large_batch_fails_on_the_small_side_of_a_cluster() {
     testing::run(4, async |network| {
         let nodes = start(&network, 5, cluster()).await;
@@ -182,7 +182,7 @@ fn a_large_batch_fails_on_the_small_side_of_a_cluster() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn a_large_batch_that_all_validators_refuse_fails_and_says_so() {
     testing::run(2, async |network| {
         start(&network, 6, builder().validator(REFUSE_ALL)).await;
@@ -600,7 +600,7 @@ fn full_holders_whose_clocks_are_ahead_do_not_confirm_the_old_version() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn records_are_found_directly_after_100_nodes_have_joined_three() {
     testing::run(9, async |network| {
         let first = start(&network, 3, builder()).await;
@@ -629,7 +629,7 @@ fn records_are_found_directly_after_100_nodes_have_joined_three() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn no_operation_fails_after_40_percent_of_120_nodes_have_died() {
     testing::run(10, async |network| {
         let nodes = start(&network, 120, builder()).await;

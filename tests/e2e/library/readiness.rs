@@ -244,7 +244,7 @@ fn a_node_that_holds_a_part_of_the_keys_is_ready_with_that_part() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn a_node_among_a_thousand_is_ready_within_seconds_and_only_with_its_pairs() {
     for kind in [NetworkKind::Private, NetworkKind::Open] {
         replace_and_restart_among(1000, 20, kind);

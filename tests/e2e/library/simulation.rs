@@ -96,7 +96,7 @@ fn a_seed_gives_the_same_trace_of_12_nodes_in_two_processes() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn a_seed_gives_the_same_trace_of_100_nodes_in_two_processes() {
     compare_traces(100);
 }
@@ -175,7 +175,7 @@ fn a_leased_record_outlasts_its_first_ttl() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn after_30_days_a_record_of_5_minutes_has_expired_and_a_leased_record_is_readable() {
     only_leased_records_are_left_after(30 * DAY, 20);
 }

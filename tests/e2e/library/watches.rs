@@ -369,7 +369,7 @@ async fn hundreds_of_watches_share_one_connection_with_ordinary_requests() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn watches_move_to_the_new_holders_when_the_network_grows() {
     testing::run(1, async |network| {
         let nodes = network.start_many(4, server()).await.unwrap();

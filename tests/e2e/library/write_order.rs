@@ -62,7 +62,7 @@ fn a_later_write_wins_whatever_the_clocks() {
 }
 
 #[test]
-#[ignore = "slow: .ci/long slow"]
+#[ignore = "slow: .ci/long histories"]
 fn a_later_write_wins_in_100_networks() {
     for seed in 8..108 {
         testing::run(seed, async |network| write_in_turn(&network, seed).await);

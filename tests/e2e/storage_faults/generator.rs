@@ -17,6 +17,7 @@ use futures::TryStreamExt as _;
 use kad_node::diagnostics::HealthState;
 use kad_node::testing::{self, Network};
 use kad_node::{Kind, NetworkKind, Node, topic_key};
+use kad_test_support::{check_seeds, seeds_from};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
@@ -362,34 +363,25 @@ fn run(seed: u64, bug: Option<Bug>) -> Verdict {
     testing::run(seed, async |network| History::run(seed, network, bug).await)
 }
 
-fn check(seeds: impl Iterator<Item = u64>) {
-    let violation = |seed| Some(format!("seed {seed}, {}", run(seed, None).err()?));
-    let violations = seeds.filter_map(violation);
-    let violations = Vec::from_iter(violations.inspect(|violation| eprintln!("{violation}")));
-    assert!(violations.is_empty(), "{violations:#?}");
+fn check(seed: u64) {
+    if let Err(violation) = run(seed, None) {
+        panic!("seed {seed}, {violation}");
+    }
 }
 
 #[test]
 #[cfg(unix)]
 #[ignore = "slow: .ci/run"]
 fn twenty_histories_of_storage_faults_lose_no_pair() {
-    check(0..20);
+    check_seeds(0..20, 2, check);
 }
 
 /// `KAD_FAULT_SEEDS=7` repeats one history, and `KAD_FAULT_SEEDS=7-9` several.
 #[test]
 #[cfg(unix)]
-#[ignore = "slow: .ci/long storage"]
+#[ignore = "slow: .ci/long histories"]
 fn a_thousand_histories_of_storage_faults_lose_no_pair() {
-    let seeds = std::env::var("KAD_FAULT_SEEDS").unwrap_or_else(|_| "20-1019".to_owned());
-    let (first, last) = seeds.split_once('-').unwrap_or((&seeds, &seeds));
-    let seeds = first.parse::<u64>().unwrap()..=last.parse().unwrap();
-    std::thread::scope(|scope| {
-        for half in 0..2 {
-            let seeds = seeds.clone().filter(move |seed| seed % 2 == half);
-            scope.spawn(|| check(seeds));
-        }
-    });
+    check_seeds(seeds_from("KAD_FAULT_SEEDS", 20..=1019), 2, check);
 }
 
 #[test]

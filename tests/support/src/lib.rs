@@ -1,5 +1,5 @@
 //! Helpers that the tests of several crates share: waits with a time limit, storage backends with
-//! faults, QUIC peers, and pseudorandom bytes.
+//! faults, QUIC peers, seeds, and pseudorandom bytes.
 //!
 //! Unit tests are published with their crate, and so cannot use this unpublished package. A helper
 //! that unit tests need lives in their crate, and is included from there.
@@ -9,9 +9,11 @@ pub mod observed;
 #[cfg(feature = "quic")]
 pub mod quic;
 pub mod remote;
+mod seeds;
 #[path = "../../../kad-net/src/test_waits.rs"]
 mod wait;
 
+pub use self::seeds::{check_seeds, seeds_from};
 pub use self::wait::{TIMEOUT, eventually, eventually_within, soon, wait_until};
 
 /// Pseudorandom bytes. A seed gives the same bytes in every run.

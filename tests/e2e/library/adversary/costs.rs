@@ -95,7 +95,7 @@ fn ten_hosts_in_ten_wide_subnets_get_one_replica_each_beside_a_single_wide_subne
 
 /// Prints the table of `docs/reference/security.md`.
 #[test]
-#[ignore = "slow: .ci/long attacks"]
+#[ignore = "slow: .ci/long histories"]
 fn fewer_than_twenty_wide_subnets_hide_no_record() {
     let attackers: [(u16, u16, Hosts); 5] = [
         (1, 1, |_| [66, 0, 0, 1]),

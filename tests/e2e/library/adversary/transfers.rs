@@ -125,7 +125,7 @@ fn a_slow_subnet_delays_a_series_of_chunks_once_and_not_for_each_chunk() {
 /// A subnet within its allowance cannot be told from a distant holder. Prints the figure of
 /// `docs/reference/security.md`.
 #[test]
-#[ignore = "slow: .ci/long attacks"]
+#[ignore = "slow: .ci/long histories"]
 fn a_subnet_that_answers_just_in_time_adds_less_than_two_seconds_to_a_chunk() {
     for (honest, ids) in NETWORKS {
         let [control, ..] = transfer(honest, ids, Pace::Prompt);
