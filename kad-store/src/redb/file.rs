@@ -40,6 +40,8 @@ pub(super) struct DatabaseFile {
     database: Mutex<Option<Database>>,
     /// The file of `database`, under whichever name it has now.
     handle: Mutex<Option<File>>,
+    /// The length at which the database has left that file.
+    length: AtomicU64,
     /// The tables as of the last commit.
     committed: RwLock<Option<Arc<Tables>>>,
     /// Whether an I/O error occurred since the file was opened.
@@ -58,6 +60,8 @@ pub(super) struct DatabaseFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Location {
     InPlace,
+    /// The file is in place, but another process has shortened it.
+    Truncated,
     /// The file has no name any more, and no other file has taken its name.
     Deleted,
     /// The file was moved or replaced, or its directory is away.
@@ -80,6 +84,7 @@ impl DatabaseFile {
             open,
             database: Mutex::new(Some(database)),
             handle: Mutex::new(File::open(&path).ok()),
+            length: AtomicU64::new(fs::metadata(&path).map_or(0, |file| file.len())),
             committed: RwLock::new(Some(committed)),
             has_failed: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
@@ -117,7 +122,7 @@ impl DatabaseFile {
         let written = self.attempt(|| {
             let database = self.database.lock();
             let database = database.as_ref().ok_or(StoreError::Closed)?;
-            work(database).map_err(store_error)?;
+            self.resizing(|| work(database).map_err(store_error))?;
             let committed = Some(tables_of(database)?);
             *self.committed.write() = committed;
             Ok(())
@@ -139,7 +144,7 @@ impl DatabaseFile {
         let database = database.as_mut()?;
         committed.take_if(|tables| Arc::strong_count(tables) == 1)?;
 
-        let shrunk = catch_panic(|| {
+        let shrink = || {
             database.compact().map_err(store_error)?;
             // The transactions of the compaction have no `quick_repair`.
             begin(database)
@@ -148,7 +153,8 @@ impl DatabaseFile {
                 .map_err(store_error)?;
             *committed = Some(tables_of(database)?);
             Ok(())
-        });
+        };
+        let shrunk = catch_panic(|| self.resizing(shrink));
         self.has_failed.fetch_or(shrunk.is_err(), Ordering::Relaxed);
         Some(shrunk)
     }
@@ -160,6 +166,7 @@ impl DatabaseFile {
             Location::InPlace if !self.is_damaged.load(Ordering::Relaxed) => Ok(()),
             Location::InPlace => self.salvage(self.generation.load(Ordering::Relaxed)),
             Location::Deleted => self.rewrite(&mut self.database.lock()),
+            Location::Truncated => Err(self.is_truncated()),
             Location::Elsewhere => Err(self.is_away()),
         }
     }
@@ -211,14 +218,26 @@ impl DatabaseFile {
 
         // Close it first, as it is locked while it is open.
         *committed = None;
-        close(database);
-        *self.handle.lock() = File::open(&self.path).ok();
-        let opened = catch_panic(|| (self.open)())?;
+        let opened = self.resizing(|| {
+            close(database);
+            *self.handle.lock() = File::open(&self.path).ok();
+            catch_panic(|| (self.open)())
+        })?;
         *committed = Some(catch_panic(|| tables_of(&opened))?);
         *database = Some(opened);
 
         self.has_failed.store(false, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Runs a call of the database that may shorten the file.
+    fn resizing<T>(&self, call: impl FnOnce() -> T) -> T {
+        self.length.store(0, Ordering::Relaxed);
+        let result = call();
+        let file = self.handle.lock().as_ref().map(File::metadata);
+        let length = file.and_then(Result::ok).map_or(0, |file| file.len());
+        self.length.store(length, Ordering::Relaxed);
+        result
     }
 
     /// Handles a damaged page in the file of this generation.
@@ -252,6 +271,7 @@ impl DatabaseFile {
         let aside = match self.location() {
             Location::InPlace => Some(self.name_for_damaged_file()?),
             Location::Deleted => None,
+            Location::Truncated => return Err(self.is_truncated()),
             Location::Elsewhere => return Err(self.is_away()),
         };
 
@@ -278,7 +298,7 @@ impl DatabaseFile {
             Some(aside) => tracing::error!(
                 %path,
                 old_file = %aside.display(),
-                "the database had a damaged page, and was rebuilt; check the disk, and then delete the old file"
+                "the database was damaged, and was rebuilt; check the disk, and then delete the old file"
             ),
             None => tracing::error!(
                 %path,
@@ -298,6 +318,14 @@ impl DatabaseFile {
         })
     }
 
+    fn is_truncated(&self) -> StoreError {
+        let path = self.path.display();
+        io::Error::other(format!(
+            "{path} was truncated while it was open; export what can be read before you stop the node"
+        ))
+        .into()
+    }
+
     fn is_away(&self) -> StoreError {
         let path = self.path.display();
         io::Error::other(format!(
@@ -310,12 +338,18 @@ impl DatabaseFile {
     fn location(&self) -> Location {
         use std::os::unix::fs::MetadataExt as _;
 
+        let length = self.length.load(Ordering::Relaxed);
         let Some(Ok(open)) = self.handle.lock().as_ref().map(File::metadata) else {
             return Location::InPlace;
         };
         match fs::metadata(&self.path) {
             Ok(named) if (named.dev(), named.ino()) == (open.dev(), open.ino()) => {
-                Location::InPlace
+                // The database may have shortened the file itself since `length` was read.
+                if open.len() < length.min(self.length.load(Ordering::Relaxed)) {
+                    Location::Truncated
+                } else {
+                    Location::InPlace
+                }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound && open.nlink() == 0 => {
                 Location::Deleted

@@ -7,7 +7,10 @@ use std::fs::File;
 use std::path::Path;
 
 use ::redb::backends::FileBackend;
-use ::redb::{Builder, Error as RedbError, ReadableTable, TableDefinition, WriteTransaction};
+use ::redb::{
+    Builder, Error as RedbError, ReadableTable, ReadableTableMetadata as _, TableDefinition,
+    WriteTransaction,
+};
 use bytes::Bytes;
 
 use super::{
@@ -35,6 +38,7 @@ pub(super) struct Lost {
 ///
 /// A body without an entry gets an empty entry, which the store recognises as damaged and rebuilds.
 /// Nothing could rebuild a row of [`Table::Meta`], so the copy fails if that table is damaged.
+/// It also fails if a record has lost both its entry and its body, as nothing would show that loss.
 pub(super) fn copy(from: &Tables, id: u64, path: &Path) -> Result<Lost, StoreError> {
     let mut options = File::options();
     #[cfg(unix)]
@@ -189,7 +193,14 @@ fn pair_entries_with_bodies(
             lost.push(key);
         }
     }
-    Ok(lost)
+
+    let expected = from.rows(Table::Entries).len().map_err(store_error)?;
+    match expected.saturating_sub(entries.len().map_err(store_error)?) {
+        0 => Ok(lost),
+        vanished => Err(StoreError::backend(format!(
+            "{vanished} of its {expected} records are lost without a trace"
+        ))),
+    }
 }
 
 /// The keys of a table that none of the other tables has.

@@ -245,6 +245,30 @@ fn a_database_that_is_deleted_while_it_is_open_is_written_again() {
 
 #[test]
 #[cfg(unix)]
+fn a_database_that_is_truncated_while_it_is_open_acknowledges_nothing_and_hides_no_loss() {
+    for tenths in [0, 3, 9] {
+        let files = Files::with_records(600);
+        let mut store = files.open().unwrap();
+        store.maintain().unwrap();
+        let file = fs::File::options().write(true).open(files.path("records"));
+        let file = file.unwrap();
+        let length = file.metadata().unwrap().len();
+        file.set_len(length * tenths / 10).unwrap();
+
+        assert!(store.needs_maintenance());
+        let record = pair(1, "new", 0, Some(b"value"), HOUR);
+        let put = store.put(Put::sent_by(&record, PEER));
+        let error = put.and_then(|_| store.flush()).unwrap_err();
+        assert!(ErrorChain(&error).to_string().contains("truncated"));
+        drop(store);
+        if let Ok(store) = files.open() {
+            files.assert_heals(store);
+        }
+    }
+}
+
+#[test]
+#[cfg(unix)]
 fn nothing_is_acknowledged_while_another_file_has_the_name_of_the_database() {
     let files = Files::with_records(20);
     let mut store = files.open().unwrap();
