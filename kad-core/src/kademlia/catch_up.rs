@@ -5,9 +5,13 @@
 //! starts behind, and falls behind again whenever it has missed writes: without a majority, in client
 //! mode, or with a failing store. It catches up by one fetch (`repair.rs`) that began afterwards.
 //! Writes during that fetch reach the node directly, so constant writes cannot keep it behind.
+//!
+//! In a trusted network, the next node may be wiped once this node has caught up. So the records that
+//! it has refused count as missing if its clock is wrong, or if fewer than two peers have space.
 
 use super::Kademlia;
 use crate::query::{Query, Task};
+use crate::record::MAX_CLOCK_SKEW;
 use crate::replication::AntiEntropy;
 use crate::{Address, Duration};
 
@@ -32,6 +36,8 @@ enum State {
     Behind,
     /// The running fetch began after the latest write that this node may have missed.
     Fetching,
+    /// Such a fetch has left records that do not fit. The census that follows finds the peers with space.
+    Full,
     Done,
 }
 
@@ -47,12 +53,22 @@ impl CatchUp {
     pub(super) const fn fall_behind(&mut self) {
         self.state = State::Behind;
     }
+
+    const fn end_attempt(&mut self, has_caught_up: bool) {
+        (self.state, self.failed_attempts) = if has_caught_up {
+            (State::Done, 0)
+        } else {
+            (State::Behind, self.failed_attempts.saturating_add(1))
+        };
+    }
 }
 
 impl<A: Address> Kademlia<A> {
     /// Whether this node has fetched the records that it should hold, since it last missed writes:
-    /// before its start, without a [majority](Self::has_majority), or in client mode. Records that
-    /// its store refuses do not count. True for a node that stores nothing, or has no storing contact.
+    /// before its start, without a [majority](Self::has_majority), or in client mode. True for a node that stores nothing, or has no storing contact.
+    ///
+    /// Records that it refuses do not count, except in a trusted network if its clock disagrees with its
+    /// peers, or if they do not fit and fewer than two peers have space.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         if self.holder_id().is_none() || !self.has_storing_contact() {
@@ -97,7 +113,7 @@ impl<A: Address> Kademlia<A> {
 
     pub(super) fn end_catch_up(&mut self, task: &AntiEntropy<A>) {
         let is_attempt = match self.catch_up.state {
-            State::Behind => false,
+            State::Behind | State::Full => false,
             State::Fetching => true,
             State::Done => task.was_far_behind(),
         };
@@ -109,16 +125,29 @@ impl<A: Address> Kademlia<A> {
             || self.catch_up.failed_attempts >= STRICT_ATTEMPTS
                 && !task.has_left_records_at_trusted_peer()
                 && self.is_majority(task.exhausted_peers());
-        self.catch_up = if is_enough && self.has_majority() {
-            CatchUp {
-                state: State::Done,
-                failed_attempts: 0,
-            }
+        let is_trusted = self.config.network_kind.is_trusted();
+        if is_trusted && task.has_left_surplus() && self.may_refuse_for_clock() {
+            self.read_clocks();
+            self.catch_up.end_attempt(false);
+        } else if is_trusted && is_enough && task.has_lacked_space() {
+            self.catch_up.state = State::Full;
         } else {
-            CatchUp {
-                state: State::Behind,
-                failed_attempts: self.catch_up.failed_attempts.saturating_add(1),
-            }
-        };
+            self.catch_up.end_attempt(is_enough && self.has_majority());
+        }
+    }
+
+    pub(super) fn end_catch_up_if_full(&mut self, peers_with_space: usize) {
+        if self.catch_up.state == State::Full {
+            let has_caught_up = peers_with_space >= 2 && self.has_majority();
+            self.catch_up.end_attempt(has_caught_up);
+        }
+    }
+
+    /// Whether the records of the peers may seem to have expired, or to be from the future.
+    fn may_refuse_for_clock(&self) -> bool {
+        match self.clock_offset() {
+            Some(offset) => offset.unsigned_abs() > MAX_CLOCK_SKEW.as_secs(),
+            None => self.catch_up.failed_attempts < STRICT_ATTEMPTS,
+        }
     }
 }

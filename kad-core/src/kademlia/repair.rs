@@ -240,6 +240,7 @@ impl<A: Address> Kademlia<A> {
         match task.goal() {
             CensusGoal::Restore => {
                 self.stats.records_pushed += census.sent;
+                self.end_catch_up_if_full(task.peers_with_space);
                 self.end_repair(Some(census), task.is_complete());
             }
             CensusGoal::CountLeases if census.under_replicated > 0 => {

@@ -87,6 +87,8 @@ pub(crate) struct AntiEntropy<A> {
     transferred: u64,
     /// Whether the local store has accepted a fetched record, even if a census has sent it first.
     has_accepted: bool,
+    /// Whether any fetched record did not fit.
+    has_lacked_space: bool,
     /// For each segment, the largest amount by which a peer's record count exceeded the local
     /// count.
     surplus: BTreeMap<Segment, u32>,
@@ -195,6 +197,7 @@ impl<A: Address> AntiEntropy<A> {
             storing: None,
             transferred: 0,
             has_accepted: false,
+            has_lacked_space: false,
         }
     }
 
@@ -313,6 +316,15 @@ impl<A: Address> AntiEntropy<A> {
     pub(crate) fn has_left_records_at_trusted_peer(&self) -> bool {
         let is_delivering = self.sessions.iter().any(|session| session.has_transferred);
         self.kind.is_trusted() && (self.was_interrupted || is_delivering)
+    }
+
+    pub(crate) const fn has_lacked_space(&self) -> bool {
+        self.has_lacked_space
+    }
+
+    /// Whether a peer had more additional records than this task has stored.
+    pub(crate) fn has_left_surplus(&self) -> bool {
+        sum(&self.surplus) > self.transferred
     }
 
     /// Whether a trusted peer had more than twice the records of this node, and they are arriving.
@@ -573,6 +585,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 let stored = count(&verdicts, Verdict::Stored);
                 self.transferred += stored as u64;
                 self.has_accepted |= verdicts.iter().any(Verdict::is_acknowledgement);
+                self.has_lacked_space |= verdicts.contains(&Verdict::Full);
                 session.count_transferred(stored);
 
                 if !fetching.rest.is_empty() {

@@ -112,6 +112,8 @@ pub(crate) struct Census<A> {
     listings: Vec<Listing>,
     state: State,
     census: ReplicaCensus,
+    /// The most peers of one region that have reported free space.
+    pub(crate) peers_with_space: usize,
     /// Local pairs of which the holders have a newer version.
     pub(crate) outdated: Vec<Slot>,
     /// Records signed by this node that no peer holds, and that a peer has refused because they are
@@ -155,6 +157,7 @@ impl<A: Address> Census<A> {
             listings: Vec::new(),
             state: State::Idle,
             census: ReplicaCensus::default(),
+            peers_with_space: 0,
             outdated: Vec::new(),
             postdated: Vec::new(),
         }
@@ -411,7 +414,11 @@ impl<A: Address> QueryTask<A> for Census<A> {
                 }
                 State::Surveying => match Self::ask_all(&mut self.peers, || Request::Space) {
                     Some(action) => return action,
-                    None => self.state = State::Idle,
+                    None => {
+                        let with_space = self.peers.iter().filter(|peer| peer.has_space);
+                        self.peers_with_space = self.peers_with_space.max(with_space.count());
+                        self.state = State::Idle;
+                    }
                 },
                 State::Comparing(parts) => {
                     let request = || Request::Compare {

@@ -124,6 +124,58 @@ fn no_pair_is_lost_when_three_disks_are_replaced_as_soon_as_each_node_is_ready_o
 }
 
 #[test]
+fn a_node_whose_new_disk_is_too_small_is_ready_only_while_two_other_nodes_have_space() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Private] {
+        testing::run(1, async |network| {
+            let nodes = start(&network, 3, of_kind(kind)).await;
+            let keys = write(&nodes[0], "key").await;
+            let small = |builder| wipe(builder).max_storage((PAIRS * VALUE_BYTES / 2) as u64);
+
+            let first = network.restart_with(&nodes[2], small).await.unwrap();
+            until_ready(&network, &first).await;
+            assert!(missing(&first, &keys).await > 0);
+
+            let second = network.restart_with(&nodes[1], small).await.unwrap();
+            for _ in 0..20 {
+                network.sleep(MINUTE).await;
+                let ready = second.diagnostics().ready().await;
+                assert!(matches!(ready, Err(NotReady::Full)), "{kind}: {ready:?}");
+            }
+            let health = second.diagnostics().health().await.unwrap();
+            assert_eq!(health.state(), HealthState::Degraded);
+
+            let larger = |builder: Builder| builder.max_storage(1 << 30);
+            let second = network.restart_with(&second, larger).await.unwrap();
+            until_ready(&network, &second).await;
+            assert_eq!(missing(&second, &keys).await, 0);
+        });
+    }
+}
+
+#[test]
+fn a_node_whose_clock_makes_it_refuse_records_is_ready_only_once_the_clock_is_set() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Private] {
+        for offset in [-3600, 30 * 86_400] {
+            testing::run(1, async |network| {
+                let nodes = start(&network, 3, of_kind(kind)).await;
+                let keys = write(&nodes[0], "key").await;
+                network.set_clock_offset(&nodes[2], offset);
+                let node = network.restart_with(&nodes[2], wipe).await.unwrap();
+                let ready = node.diagnostics().ready().await;
+                assert!(ready.is_err(), "{kind}, {offset}");
+                network.sleep(MINUTE).await;
+                let ready = node.diagnostics().ready().await;
+                assert!(matches!(ready, Err(NotReady::WrongClock)), "{ready:?}");
+
+                network.set_clock_offset(&node, 0);
+                until_ready(&network, &node).await;
+                assert_eq!(missing(&node, &keys).await, 0, "{kind}, {offset}");
+            });
+        }
+    }
+}
+
+#[test]
 fn a_node_that_was_killed_during_its_first_fetch_is_ready_only_with_all_pairs() {
     for kind in KINDS {
         testing::run(2, async |network| {

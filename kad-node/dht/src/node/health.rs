@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::{Diagnostics, Node};
 use crate::diagnostics::JoinState;
+use crate::diagnostics::NotReady;
 use crate::{JoinError, NodeError};
 
 /// A repair that takes longer is probably transferring records, and the check reports its progress.
@@ -83,6 +84,10 @@ pub enum HealthProblem {
     /// The node has lost its peers, or has not reached its bootstrap nodes, so that its writes have
     /// no quorum.
     CutOff,
+    /// See [`NotReady::Full`].
+    Full,
+    /// See [`NotReady::WrongClock`].
+    WrongClock,
     /// The comparison with the other nodes has not ended, or a node failed during it.
     Incomplete,
 }
@@ -210,6 +215,8 @@ impl fmt::Display for HealthProblem {
                 f.write_str("the node is cut off from its peers, so writes have no quorum")
             }
             Self::Alone => f.write_str("the node has no peers"),
+            Self::Full => NotReady::Full.fmt(f),
+            Self::WrongClock => NotReady::WrongClock.fmt(f),
             Self::Incomplete => f.write_str("the comparison with the other nodes is not complete"),
         }
     }
@@ -354,10 +361,17 @@ impl Diagnostics<'_> {
         if problems.is_empty() {
             problems.extend(last_resort?.map(HealthProblem::Application));
         }
-        if problems.is_empty()
-            && !(is_complete && has_joined && self.ready_within(QUICK_REPAIR).await.is_ok())
-        {
-            problems.push(HealthProblem::Incomplete);
+        if problems.is_empty() {
+            problems.extend(if is_complete && has_joined {
+                match self.ready_within(QUICK_REPAIR).await {
+                    Ok(()) => None,
+                    Err(NotReady::Full) => Some(HealthProblem::Full),
+                    Err(NotReady::WrongClock) => Some(HealthProblem::WrongClock),
+                    Err(_) => Some(HealthProblem::Incomplete),
+                }
+            } else {
+                Some(HealthProblem::Incomplete)
+            });
         }
 
         Ok(Health {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kad_core::Input;
+use kad_core::record::{MAX_CLOCK_SKEW, MAX_RECORD};
 use kad_store::StoreError;
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +36,12 @@ pub enum NotReady {
     /// The node may lack records that it should hold.
     #[error("the node has yet to fetch its records")]
     Fetching,
+    /// The node has no space for records that it should hold, and fewer than two other nodes have space.
+    #[error("the node has no space for all its records")]
+    Full,
+    /// The clock of the node disagrees with its peers, so it refuses their records.
+    #[error("the node cannot fetch its records, as its clock disagrees with its peers")]
+    WrongClock,
     /// The store fails.
     #[error("the store fails")]
     Store(#[source] Arc<StoreError>),
@@ -43,11 +50,18 @@ pub enum NotReady {
     Stopping,
 }
 
+impl NotReady {
+    const fn needs_fetch(&self) -> bool {
+        matches!(self, Self::Fetching | Self::Full | Self::WrongClock)
+    }
+}
+
 impl Diagnostics<'_> {
     /// Checks that the node should get requests, and that the next node may be restarted or replaced:
     /// it has joined or is the first node, its store works, a majority of the storing nodes has answered
     /// their latest requests, and it has its records. A node that is
-    /// [degraded](super::HealthState::Degraded) or full can be ready.
+    /// [degraded](super::HealthState::Degraded) can be ready, and so can a full node while two other nodes
+    /// have space.
     ///
     /// A storing node has its records once it has compared its store with the other holders, and has
     /// fetched what was missing. It does so after each start, and after it has been without a majority
@@ -67,7 +81,7 @@ impl Diagnostics<'_> {
     pub(super) async fn ready_within(self, limit: Duration) -> Result<(), NotReady> {
         let deadline = Instant::now() + limit;
         let mut result = self.check_ready().await;
-        while matches!(result, Err(NotReady::Fetching)) && Instant::now() < deadline {
+        while result.as_ref().is_err_and(NotReady::needs_fetch) && Instant::now() < deadline {
             let hurried = self.node.inner.engine.feed(Input::CatchUp).await;
             hurried.map_err(|_| NotReady::Stopping)?;
             sleep(POLL_INTERVAL).await;
@@ -90,9 +104,10 @@ impl Diagnostics<'_> {
                 machine.is_leaving(),
                 machine.has_majority(),
                 machine.has_caught_up(),
+                machine.stats().clock_offset,
             )
         });
-        let Ok((false, has_majority, has_caught_up)) = state.await else {
+        let Ok((false, has_majority, has_caught_up, clock_offset)) = state.await else {
             return Err(NotReady::Stopping);
         };
 
@@ -106,7 +121,17 @@ impl Diagnostics<'_> {
             JoinState::Joined | JoinState::Alone => return Err(NotReady::NoQuorum),
         }
 
-        if !has_caught_up || node.is_restoring() {
+        if !has_caught_up {
+            let is_skewed = |offset: i64| offset.unsigned_abs() > MAX_CLOCK_SKEW.as_secs();
+            return Err(if clock_offset.is_some_and(is_skewed) {
+                NotReady::WrongClock
+            } else if node.inner.storage.stats().free_bytes < MAX_RECORD as u64 {
+                NotReady::Full
+            } else {
+                NotReady::Fetching
+            });
+        }
+        if node.is_restoring() {
             return Err(NotReady::Fetching);
         }
         for application in &node.inner.applications {

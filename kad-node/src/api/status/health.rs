@@ -96,6 +96,10 @@ impl Api {
                 "check the disk; the node fetches them from other nodes. If no node has them, write \
                  them again, or give them up with 'kad-node admin drop-damaged'"
             }
+            HealthProblem::Full => {
+                "raise --max-storage or make space on its disk, and replace no other node until then"
+            }
+            HealthProblem::WrongClock => "set the clock, and replace no other node until then",
             HealthProblem::Alone => self.second_node_hint(),
             HealthProblem::Fetching(_)
                 if self.node.diagnostics().network_kind() == NetworkKind::Open =>
