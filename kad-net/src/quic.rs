@@ -123,6 +123,15 @@ pub struct QuicConfig {
 }
 
 impl QuicConfig {
+    /// Checks that the addresses in `listen` can be bound now. Nothing stays open.
+    ///
+    /// # Errors
+    /// As for [`QuicTransport::bind`].
+    pub fn check_listen(&self) -> Result<(), BindError> {
+        tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
+        Socket::open_all(&self.listen).map(drop)
+    }
+
     /// A configuration with the default limits.
     #[must_use]
     pub fn new(keypair: Keypair, network: NetworkId, listen: Vec<SocketAddr>) -> Self {

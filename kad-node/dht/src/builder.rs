@@ -95,6 +95,8 @@ pub struct Builder {
     relay: bool,
     stores: bool,
     is_temporary: bool,
+    /// Whether the previous start in the data directory was not standalone.
+    has_had_network: bool,
     types: RecordTypes,
     /// The id of a type that was added twice.
     duplicate_type: Option<RecordTypeId>,
@@ -146,6 +148,7 @@ impl Default for Builder {
             relay: true,
             stores: true,
             is_temporary: false,
+            has_had_network: false,
             types: RecordTypes::default(),
             duplicate_type: None,
             signers: Vec::new(),

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 
+use kad_store::{RedbBackend, RedbConfig};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -50,6 +52,44 @@ fn a_standalone_node_brings_its_pairs_and_names_into_a_named_or_an_open_network(
         assert_eq!(second.run(&["file", "get", &name]).text(), "notes");
         assert!(first.logged("damaged").is_empty());
     }
+}
+
+#[test]
+fn a_refused_address_changes_nothing_and_a_node_without_its_address_is_standalone_again() {
+    let data = tempfile::tempdir().unwrap();
+    let run_with = |options: &[&str]| {
+        let mut command = kad_node();
+        command.args(["run", "--data", path(data.path())]);
+        command.args(options);
+        command
+    };
+    let alone = standalone(data.path());
+    alone.run(&["put", "city", "Paris"]).text();
+    alone.stop(Signal::SIGTERM);
+
+    let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    let before = files(data.path());
+    finish(&mut run_with(&[
+        "--network-kind=open",
+        "--listen",
+        &address,
+    ]))
+    .failure(2);
+    assert!(files(data.path()) == before);
+
+    Daemon::spawn(&mut run_with(&["--listen=127.0.0.1:0"])).stop(Signal::SIGTERM);
+    let alone = Daemon::spawn(&mut run_with(&["--reset=listen"]));
+    let status = alone.run(&["status", "--json"]).last_json().to_string();
+    assert!(status.contains("the node is standalone"), "{status}");
+    assert_eq!(alone.run(&["get", "city"]).text().trim(), "Paris");
+    alone.stop(Signal::SIGTERM);
+
+    // Lost settings are no request to leave a named network.
+    let named = ["--network=shop", "--listen=127.0.0.1:0", "--reassign-store"];
+    Daemon::spawn(&mut run_with(&named)).stop(Signal::SIGTERM);
+    fs::remove_file(data.path().join("settings.toml")).unwrap();
+    assert!(refused(data.path()).contains("--reassign-store"));
 }
 
 #[test]
@@ -153,12 +193,16 @@ fn a_used_directory_without_its_store_starts_only_on_request() {
 fn a_first_start_that_has_ended_halfway_starts_again() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path();
-    // This start writes all files that precede the socket, and cannot bind that.
     let unbound = ["run", "--data", path(data), "--listen=192.0.2.7:4000"];
-    for missing in [&["key", "records.redb"][..], &["key"], &[]] {
+    // A start writes its defaults, creates its store, and saves its key.
+    for steps in 1..=3 {
         finish(kad_node().args(unbound)).failure(2);
-        for name in missing {
-            fs::remove_file(data.join(name)).unwrap();
+        assert!(data.join("node.json").exists());
+        if steps >= 2 {
+            RedbBackend::open(data.join("records.redb"), &RedbConfig::default()).unwrap();
+        }
+        if steps >= 3 {
+            run(&["admin", "key", "new", "--out", path(&data.join("key"))]).text();
         }
         standalone(data).stop(Signal::SIGTERM);
         fs::remove_dir_all(data).unwrap();

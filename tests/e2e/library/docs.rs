@@ -39,6 +39,7 @@ fn every_default_matches_its_documented_value() {
         "environment",
         "closed_network",
         "is_kind_declared",
+        "has_had_network",
         "applications",
     ] {
         settings.remove(&format!("Builder.{internal}"));

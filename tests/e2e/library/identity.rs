@@ -340,6 +340,27 @@ fn each_holder_leases_the_permanent_pairs_of_a_cluster_that_becomes_open() {
     });
 }
 
+#[test]
+fn a_pair_that_has_become_a_lease_is_permanent_again_in_a_cluster() {
+    testing::run(6, async |network| {
+        let mut node = network.start(cluster()).await.unwrap();
+        let version = node.put("permanent", "1").await.unwrap().version;
+        for (kind, count) in [(NetworkKind::Open, 1), (NetworkKind::Cluster, 0)] {
+            let of_kind = |builder: Builder| builder.network_kind(kind);
+            node = network.restart_with(&node, of_kind).await.unwrap();
+            network.sleep(DAY).await;
+            assert_eq!(leases(&node).await.len(), count);
+        }
+
+        let others = start(&network, 2, cluster()).await;
+        repair(&others).await;
+        network.crash(&node).await;
+        pass(&network, 9 * DAY).await;
+        let pair = others[0].get("permanent").await.unwrap();
+        assert_eq!(pair.unwrap().version, version);
+    });
+}
+
 /// Release 0.6 recorded the new network of a standalone node, and left its records as they were.
 #[test]
 fn pairs_that_are_signed_for_another_network_than_the_recorded_one_are_carried_over() {

@@ -97,7 +97,7 @@ impl Conversion {
     /// The text of [`ROW`] once the records fit.
     fn describe(&self) -> String {
         let mut text = self.target.rules.network.to_string();
-        if self.target.is_open {
+        if self.target.is_open() {
             text.push_str("/open");
         }
         if let Some(node) = self.node {

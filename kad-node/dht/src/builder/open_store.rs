@@ -84,7 +84,9 @@ impl Builder {
         // Validate the settings first, so that an invalid configuration does not leave the store
         // claimed.
         let config = self.core_config(Mode::Server)?;
-        let network = self.standalone_key.is_none().then(|| self.network_id());
+        // A node that has merely lost its settings must not leave its named network.
+        let is_in_network = self.standalone_key.is_none() || self.has_had_network;
+        let network = is_in_network.then(|| self.network_id());
         let node = (!matches!(key_origin, KeyOrigin::Ephemeral)).then(|| keypair.node_id());
         let identity = Identity { node, network };
         let rules = self.rules();
@@ -108,10 +110,10 @@ impl Builder {
         let is_in_memory = self.store.0.is_none() && file.is_none();
 
         // A node that adopts the kind of its peers does not know yet whether its network is open.
-        let is_open = self.network_kind == Some(NetworkKind::Open) && !config.adopts_network_kind;
+        let kind = self.network_kind.filter(|_| !config.adopts_network_kind);
         let signers = self.all_signers(keypair);
         let conversion = Conversion {
-            target: Target::new(rules.clone(), keypair.clone(), signers, is_open),
+            target: Target::new(rules.clone(), keypair.clone(), signers, kind),
             node,
             is_requested: self.reassign_store,
             hooks: hooks.clone(),

@@ -92,7 +92,7 @@ impl Recorded {
             NetworkKind::Open => Kind::Open,
         });
         let before = *self;
-        self.network_kind = kind.or(self.network_kind);
+        self.network_kind = kind;
         self.has_store |= has_store;
         if *self != before {
             saved.write_file(Document::Defaults, self);

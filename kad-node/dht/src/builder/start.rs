@@ -168,6 +168,12 @@ impl Builder {
         config.limits = self.effective_quic_limits();
         config.nat = self.nat_config(scope, !contacts.is_empty());
 
+        // A wrong address must be refused before the store is converted. The port of a node with a
+        // shared store may be in use until this node takes that store over.
+        if !has_default_listen && self.socket.is_none() && self.store.0.is_none() {
+            config.check_listen()?;
+        }
+
         // Open the store before binding, because only the process that owns the store may use its
         // node id in the network.
         let mut store = self
@@ -193,8 +199,10 @@ impl Builder {
         // affect later starts. The store comes first, as the directory then requires it.
         let has_store = store.record_identity().await;
         let storage = store.storage.clone();
+        let kept_kind = recorded.network_kind();
+        let kept_kind = kept_kind.filter(|_| self.standalone_key.is_none());
         let record = move |saved: &SavedState| {
-            recorded.record_start(saved, kind_to_record, has_store);
+            recorded.record_start(saved, kind_to_record.or(kept_kind), has_store);
             if kind_to_record.is_some() {
                 saved.write_row(&storage, Document::Defaults, &recorded);
             }
@@ -251,10 +259,12 @@ impl Builder {
         bootstrap: &BootstrapAddresses,
         contacts: &[SocketAddr],
     ) -> Option<NetworkKind> {
-        self.network_kind = self.network_kind.or_else(|| recorded.network_kind());
+        // A recorded kind is no choice: it may trust the peers of an address that was given up since.
         if self.has_chosen_network(contacts) {
             self.standalone_key = None;
         }
+        self.has_had_network = recorded.network_kind().is_some();
+        self.network_kind = self.network_kind.or_else(|| recorded.network_kind());
         if self.closed_network.is_some() {
             // A later start outside of the closed network must not trust strangers.
             return None;

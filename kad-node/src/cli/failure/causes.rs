@@ -91,8 +91,9 @@ impl From<SpawnError> for Failure {
                 _ => "",
             },
             SpawnError::Store(StoreError::Corrupt { .. }) => {
-                "; restore it from a backup; or move it away or give another directory with --data, \
-                 and the node fetches the replicas that other nodes have"
+                "; restore it from a backup; or, to fetch the replicas of other nodes, give another \
+                 directory with --data, or move records.redb and records.redb.bodies away and create the \
+                 empty file start-empty in their place"
             }
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),

@@ -51,7 +51,8 @@ restarts.")]
 Example:
   kad-node member join home.join
 
-The node keeps its pairs and files, which then belong to the network, and gets the id of the join file. If it is running, it \
+The node keeps its pairs and files, which then belong to the network, and gets the id of the join file. Where the network has the \
+same key, the later write or deletion wins. If the node is running, it \
 restarts. It keeps a copy of the join file.")]
     Join {
         /// The join file

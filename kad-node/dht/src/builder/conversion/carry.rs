@@ -10,7 +10,7 @@ use kad_core::record::{
     IMMUTABLE_HEADER_BYTES, KeyValueVersion, MAX_CLOCK_SKEW, RawRecord, ReplicaClass, Slot,
     sign_again,
 };
-use kad_core::{Keypair, Kind, NodeId, Record, Rules, UnixTime};
+use kad_core::{Keypair, Kind, NetworkKind, NodeId, Record, Rules, UnixTime};
 use kad_store::Entry;
 
 /// The secret of [`anonymous_writer`]. Its digits were searched for a small public key.
@@ -32,8 +32,8 @@ pub(in crate::builder) struct Target {
     /// All keys with which the node republishes.
     signers: Vec<Keypair>,
     anonymous: Keypair,
-    /// Whether the holders of the network refuse pairs that are permanent or expire early.
-    pub(super) is_open: bool,
+    /// `None` if the node has yet to learn the kind of its network.
+    kind: Option<NetworkKind>,
     /// The ids that the node has had before. Their records pass to `keypair`.
     pub(super) former: Vec<NodeId>,
     /// Whether the maximum TTL may have changed. A typed record does not show that, as it looks the
@@ -66,7 +66,7 @@ impl Target {
         mut rules: Rules,
         keypair: Keypair,
         signers: Vec<Keypair>,
-        is_open: bool,
+        kind: Option<NetworkKind>,
     ) -> Self {
         // A later start may switch the pairs on again.
         rules.types.set_key_value(true);
@@ -75,10 +75,15 @@ impl Target {
             keypair,
             signers,
             anonymous: anonymous_writer(),
-            is_open,
+            kind,
             former: Vec::new(),
             may_have_longer_ttls: false,
         }
+    }
+
+    /// Whether the holders of the network refuse pairs that are permanent or expire early.
+    pub(super) fn is_open(&self) -> bool {
+        self.kind == Some(NetworkKind::Open)
     }
 
     /// Whether a record has to be read. An immutable value is valid in any network that allows its
@@ -101,8 +106,13 @@ impl Target {
         }
 
         let was_valid = self.verify(raw).is_some();
+        if self.regains_permanence(raw, entry) {
+            let carried = self.make_permanent(raw, entry, was_valid, now);
+            return carried.map_or(Outcome::Unusable, Outcome::Replace);
+        }
+
         let loses_lease = entry.is_leased() && self.is_of_former_key(raw);
-        let is_refused = self.is_open && self.is_refused_by_strangers(raw, entry, now);
+        let is_refused = self.is_open() && self.is_refused_by_strangers(raw, entry, now);
         if was_valid && !loses_lease && !is_refused {
             return Outcome::Fits;
         }
@@ -181,7 +191,7 @@ impl Target {
         now: UnixTime,
     ) -> Option<Box<Carried>> {
         let max_ttl = self.rules.max_ttl;
-        let loses_permanence = self.is_open && needs_permanence(raw, entry, now);
+        let loses_permanence = self.is_open() && needs_permanence(raw, entry, now);
 
         // Choose the dates. Only a lease keeps a pair without a TTL in an open network.
         let becomes_lease = loses_permanence && raw.end() == UnixTime::NEVER;
@@ -203,7 +213,7 @@ impl Target {
         let expiry = match raw.expiry() {
             UnixTime::NEVER if !loses_permanence => UnixTime::NEVER,
             UnixTime::NEVER => longest,
-            expiry if self.is_open => expiry.clamp(longest, longest + MAX_CLOCK_SKEW),
+            expiry if self.is_open() => expiry.clamp(longest, longest + MAX_CLOCK_SKEW),
             expiry => expiry.clamp(end, longest + MAX_CLOCK_SKEW),
         };
 
@@ -238,6 +248,39 @@ impl Target {
             entry.lease_ttl = Some(max_ttl);
             entry.source = Source::UNKNOWN;
         }
+        Some(self.replacement(raw, record, entry, was_valid, now))
+    }
+
+    /// Whether the record is a permanent pair that has become a lease, and can be permanent here.
+    /// No other lease has the anonymous writer.
+    fn regains_permanence(&self, raw: &RawRecord, entry: Entry) -> bool {
+        self.kind.is_some_and(NetworkKind::is_trusted)
+            && entry.is_leased()
+            && !raw.is_tombstone()
+            && raw.kind() == Kind::KeyValue
+            && raw.author() == Some(self.anonymous.public())
+    }
+
+    fn make_permanent(
+        &self,
+        raw: &RawRecord,
+        mut entry: Entry,
+        was_valid: bool,
+        now: UnixTime,
+    ) -> Option<Box<Carried>> {
+        let issued = raw.issued()?;
+        let pair = KeyValueVersion {
+            key: raw.name(),
+            version: raw.version(),
+            issued,
+            expiry: UnixTime::NEVER,
+            end: UnixTime::NEVER,
+            value: Some(raw.value()),
+        };
+        let record = Record::key_value(&self.anonymous, &pair, &self.rules, issued).ok()?;
+        entry.lease_ttl = None;
+        entry.due = UnixTime::default();
+        entry.is_held = true;
         Some(self.replacement(raw, record, entry, was_valid, now))
     }
 
