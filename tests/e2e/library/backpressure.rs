@@ -158,6 +158,22 @@ fn a_batch_waits_for_busy_peers_also_if_another_peer_is_dead() {
 }
 
 #[test]
+fn an_import_waits_for_peers_that_are_silent_for_some_seconds() {
+    for count in [4, 600] {
+        testing::run(4, async |network| {
+            let (nodes, _) = start(&network).await;
+            let input = lines(&network, "a", count).concat();
+            network.disconnect(&nodes[0]);
+            let (imported, ()) = tokio::join!(nodes[0].pairs().import(input.as_bytes()), async {
+                network.sleep(MINUTE / 6).await;
+                network.reconnect(&nodes[0]);
+            });
+            assert_eq!(imported.unwrap().stored, count as u64);
+        });
+    }
+}
+
+#[test]
 fn an_import_fails_within_two_minutes_if_its_peers_stay_busy_or_are_dead() {
     for (is_dead, cause) in [(false, "overloaded"), (true, "unreachable")] {
         testing::run(3, async |network| {

@@ -123,8 +123,11 @@ async fn read_items<T: DeserializeOwned>(
         bytes.extend_from_slice(&piece);
     }
 
-    let items: Vec<T> = serde_json::from_slice(&bytes)
-        .map_err(|error| Problem::invalid(format!("invalid batch: {error}")))?;
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let items: Vec<T> = serde_json::from_slice(text).map_err(|error| {
+        Problem::invalid(format!("invalid batch: {error}"))
+            .with_hint("send one JSON array in UTF-8, not in UTF-16")
+    })?;
     if items.len() > limit {
         let detail = format!("the batch has {} keys; the limit is {limit}", items.len());
         return Err(Problem::invalid(detail).with_hint(SPLIT_REMEDY));

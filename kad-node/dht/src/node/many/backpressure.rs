@@ -16,6 +16,9 @@ use crate::{Node, NodeError};
 /// long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The same time for peers that have stopped answering. They may be dead, so it is shorter.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// The pause after an attempt that has stored a record: enough for a few commits of a peer.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 
@@ -26,19 +29,22 @@ pub(super) struct Backpressure {
     pauses: Backoff,
     /// The end of the first attempt that has stored nothing, unless a later attempt has.
     stalled_since: Option<Instant>,
+    /// Whether enough peers have answered before, so that their silence may be due to their load.
+    had_answers: bool,
 }
 
 impl Backpressure {
-    pub(super) const fn new() -> Self {
+    pub(super) const fn new(had_answers: bool) -> Self {
         Self {
             pauses: Backoff::new(MIN_PAUSE, MAX_PAUSE),
             stalled_since: None,
+            had_answers,
         }
     }
 
     pub(super) fn on_attempt(&mut self, has_stored: bool) {
         if has_stored {
-            *self = Self::new();
+            *self = Self::new(true);
         } else {
             self.stalled_since.get_or_insert_with(Instant::now);
         }
@@ -46,11 +52,10 @@ impl Backpressure {
 
     /// Whether a record that has failed in the latest attempt is sent again.
     pub(super) fn should_retry(&self, node: &Node, error: &NodeError) -> bool {
-        match self.stalled_since {
-            // The peers have stored other records, so a missing answer may be due to their load.
-            None => is_busy(node, error) || is_unanswered(error),
-            Some(since) => is_busy(node, error) && since.elapsed() < STALL_TIMEOUT,
-        }
+        let stalled = self.stalled_since.map(|since| since.elapsed());
+        let stalled = stalled.unwrap_or_default();
+        is_busy(node, error) && stalled < STALL_TIMEOUT
+            || self.had_answers && is_unanswered(error) && stalled < SILENCE_TIMEOUT
     }
 
     pub(super) async fn pause(&mut self) {

@@ -10,7 +10,7 @@ use kad_core::operation::Draft;
 use kad_core::outcome::{QueryStats, WrittenMany};
 use kad_core::protocol::MAX_RECORDS;
 use kad_core::replication::summary::MAX_PREFIX_BITS;
-use kad_core::{Command, Key, QueryId, RecordError, UnixTime};
+use kad_core::{Command, Kademlia, Key, QueryId, RecordError, UnixTime};
 use kad_net::quic::NodeAddress;
 use tokio::sync::Semaphore;
 
@@ -73,6 +73,7 @@ impl<'a> BulkWrite<'a> {
         // the join fails, the writes report the error.
         let _ = node.joined().await;
         node.before_write(options).await?;
+        let has_majority = node.inner.engine.inspect(Kademlia::has_majority).await?;
 
         Ok(Self {
             node,
@@ -80,7 +81,7 @@ impl<'a> BulkWrite<'a> {
             buffered: Vec::new(),
             buffered_bytes: 0,
             replaced: BTreeMap::new(),
-            backpressure: Backpressure::new(),
+            backpressure: Backpressure::new(has_majority),
             report: BatchReport::default(),
         })
     }
