@@ -74,13 +74,14 @@ const FLAG_CLIENT_MODE: u8 = 1;
 const COVERAGE_FLAGS: u8 = 0x0e;
 
 /// The values of these flags. Any other value means [`Coverage::Partial`].
-const COVERAGES: [(u8, Coverage); 6] = [
+const COVERAGES: [(u8, Coverage); 7] = [
     (0x00, Coverage::Full),
     (0x02, Coverage::Partial),
     (0x04, Coverage::Joining),
     (0x06, Coverage::UnknownKind),
     (0x08, Coverage::StoresNothing),
     (0x0a, Coverage::ClockAhead),
+    (0x0c, Coverage::Damaged),
 ];
 
 /// The flags of PONG that hold the kind of network of its sender.

@@ -162,12 +162,12 @@ fn execute_as(
 /// Leased records that one of the `signers` has signed are [signed again](reissue) if they are due
 /// or have expired. Leased records of the application's types are reissued if they are due.
 ///
-/// A damaged record is not absent: a peer gets [`Coverage::Partial`] for its key, so that it asks
-/// other holders.
+/// A damaged record is not absent: the reply has [`Coverage::Damaged`] for a record with versions,
+/// and otherwise [`Coverage::Partial`].
 ///
 /// # Errors
 /// Errors of the reader. [`StoreError::Corrupt`] if the application of this node has asked for a
-/// damaged record.
+/// damaged immutable value.
 pub fn read(
     reader: &Reader,
     op: &StoreOp,
@@ -190,7 +190,7 @@ pub fn read(
         StoreOp::Get { query, operation } => {
             let reply = verifier.get(query)?;
             match verifier.unreadable {
-                Some(slot) if operation.is_some() && !slot.kind.has_subkeys() => {
+                Some(slot) if operation.is_some() && slot.kind == Kind::Immutable => {
                     Err(reader::damaged(&slot))
                 }
                 _ => Ok(reply),
@@ -249,7 +249,10 @@ impl Verifier<'_> {
             (Vec::from_iter(self.single(query)?), None)
         };
         let coverage = match self.unreadable {
-            Some(_) => Coverage::Partial,
+            Some(_) if query.kind == Kind::Immutable || query.kind.has_subkeys() => {
+                Coverage::Partial
+            }
+            Some(_) => Coverage::Damaged,
             None => self.reader.coverage(query.key, query.kind, self.now),
         };
         Ok(StoreReply::Found {

@@ -137,7 +137,7 @@ fn the_lease_of_a_pair_passes_only_to_a_version_that_this_node_has_leased() {
 }
 
 #[test]
-fn a_peer_gets_a_partial_answer_for_a_damaged_record() {
+fn a_peer_learns_that_a_record_is_damaged() {
     let record = version(0);
     let (mut store, _) = with_damaged(&record);
     let query = FindValue {
@@ -151,7 +151,7 @@ fn a_peer_gets_a_partial_answer_for_a_damaged_record() {
     let reply = answer::execute(&mut store, StoreOp::Get { operation, query }, &rules(), NOW);
     assert!(matches!(
         reply.unwrap(),
-        StoreReply::Found { found, coverage: Coverage::Partial, .. } if found.is_empty()
+        StoreReply::Found { found, coverage: Coverage::Damaged, .. } if found.is_empty()
     ));
 }
 

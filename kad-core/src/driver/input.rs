@@ -387,7 +387,7 @@ pub enum StoreReply {
         found: Vec<Found>,
         /// The subkey after which the next page starts; `None` if this is the last one.
         next: Option<Subkey>,
-        /// [`Coverage::Full`], [`Coverage::Partial`] or [`Coverage::Postponed`].
+        /// [`Coverage::Full`], [`Coverage::Partial`], [`Coverage::Damaged`] or [`Coverage::Postponed`].
         coverage: Coverage,
     },
     /// To [`StoreOp::Put`](crate::StoreOp::Put),

@@ -460,10 +460,12 @@ impl<A: Address> Put<A> {
     ) -> Result<Option<Record>, QueryError> {
         // The read may have missed its quorum because answers had invalid timestamps. Unless the
         // local clock is behind, the holders have a postdated version, which the write can replace.
+        // The holder of a damaged replica still knows its version, and refuses an older version.
         let may_replace = |shortfall: Shortfall| {
-            shortfall.is_caused_by(Reason::Clock)
-                && self.options.expected.is_none()
-                && !cx.clocks.may_be_behind(cx.now, cx.config.network_kind)
+            let is_postdated = shortfall.is_caused_by(Reason::Clock)
+                && !cx.clocks.may_be_behind(cx.now, cx.config.network_kind);
+            self.options.expected.is_none()
+                && (is_postdated || shortfall.is_caused_by(Reason::Damaged))
         };
 
         match read {
@@ -474,9 +476,11 @@ impl<A: Address> Put<A> {
                 Err(QueryError::QuorumNotMet(shortfall))
             }
             Ok(mut found) => Ok(found.records.pop()),
-            // The local validator cannot decide about the current version yet. Write anyway,
-            // because the holders will report that version if it is newer.
-            Err(QueryError::Undecided) if self.options.expected.is_none() => Ok(None),
+            // The current version cannot be validated or read. Write anyway, because the holders will
+            // report that version if it is newer.
+            Err(QueryError::Undecided | QueryError::Damaged) if self.options.expected.is_none() => {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }

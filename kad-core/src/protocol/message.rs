@@ -373,6 +373,8 @@ pub enum Coverage {
     /// The clock of the node is more than ten minutes ahead of its contacts, so it may omit records
     /// that have not expired.
     ClockAhead,
+    /// The node has a version of the record that it cannot read.
+    Damaged,
     /// The driver of the requester has removed a record that it cannot validate yet. Peers do not
     /// send this value.
     #[cfg_attr(feature = "serde", serde(skip))]
@@ -387,7 +389,9 @@ impl Coverage {
     /// Combines the coverage of a node with the coverage of its store for one key.
     pub(crate) const fn and(self, of_key: Self) -> Self {
         match (self, of_key) {
-            (_, Self::Postponed) | (Self::Full | Self::Joining, Self::Partial) => of_key,
+            (_, Self::Postponed | Self::Damaged) | (Self::Full | Self::Joining, Self::Partial) => {
+                of_key
+            }
             _ => self,
         }
     }

@@ -521,6 +521,9 @@ impl<A: Address> FindValueTask<A> {
         if self.versions.is_empty() && self.is_undecided(lookup) {
             return Err(QueryError::Undecided);
         }
+        if self.holders.is_empty() && self.is_damaged() && self.read != Read::CountReplicas {
+            return Err(QueryError::Damaged);
+        }
         if self.holders.is_empty() && self.answers.is_empty() && self.policy.holder_id.is_none() {
             return Err(end.error);
         }
@@ -570,7 +573,7 @@ impl<A: Address> FindValueTask<A> {
 const fn lacks_records(coverage: Coverage) -> bool {
     matches!(
         coverage,
-        Coverage::Partial | Coverage::Postponed | Coverage::WrongClock
+        Coverage::Partial | Coverage::Damaged | Coverage::Postponed | Coverage::WrongClock
     )
 }
 

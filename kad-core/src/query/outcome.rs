@@ -323,6 +323,8 @@ pub enum QueryError {
     QuorumNotMet(Shortfall),
     /// The driver cannot validate the record yet.
     Undecided,
+    /// A node has the record, but cannot read it, and no other node has sent it.
+    Damaged,
     /// The node was still joining at the deadline of the operation.
     StillJoining,
     /// The clock of this node disagrees with the clocks of its peers, by so much that they would
@@ -342,6 +344,7 @@ impl core::fmt::Display for QueryError {
             Self::NotAsked => "the node was not asked; try again later",
             Self::QuorumNotMet(shortfall) => return shortfall.fmt(f),
             Self::Undecided => "this node cannot validate the record yet",
+            Self::Damaged => "the record is damaged on disk, and no intact replica was found",
             Self::StillJoining => "this node is still joining its network",
             Self::WrongClock => "this node's clock disagrees with the clocks of its peers",
             Self::Incomplete => "not all records could be compared",

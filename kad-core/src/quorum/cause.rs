@@ -30,6 +30,8 @@ pub enum Reason {
     Postponed,
     /// The validator of the reader cannot decide about the node's record yet.
     Undecided,
+    /// The node cannot read its replica.
+    Damaged,
     /// The node is overloaded, its store fails, or its response is invalid.
     Failing,
     /// The peer refuses to admit the local node.
@@ -113,6 +115,7 @@ impl fmt::Display for Cause {
             Reason::Denied => write!(f, "the validator or the deny list of {nodes} refuses it"),
             Reason::Postponed => write!(f, "{count} validator{s} {has} postponed it"),
             Reason::Undecided => write!(f, "the local validator has postponed {count} answer{s}"),
+            Reason::Damaged => write!(f, "{nodes} {has} a damaged replica"),
             Reason::Failing => write!(f, "{nodes} fail{verb_s} or {is} overloaded"),
             Reason::NotAdmitted => write!(f, "{count} peer{s} {does} not admit this node"),
             Reason::Unreachable => write!(f, "{nodes} {is} unreachable"),

@@ -171,6 +171,7 @@ impl Choices<'_> {
             Coverage::UnknownKind,
             Coverage::StoresNothing,
             Coverage::ClockAhead,
+            Coverage::Damaged,
             Coverage::Postponed,
         ];
         rare.get(self.below(15)).copied().unwrap_or(Coverage::Full)

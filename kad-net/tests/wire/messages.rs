@@ -533,11 +533,12 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
 }
 
 /// The coverages in the order of their codes in the specification.
-pub(crate) const COVERAGES: [Coverage; 6] = [
+pub(crate) const COVERAGES: [Coverage; 7] = [
     Coverage::Full,
     Coverage::Partial,
     Coverage::Joining,
     Coverage::UnknownKind,
     Coverage::StoresNothing,
     Coverage::ClockAhead,
+    Coverage::Damaged,
 ];

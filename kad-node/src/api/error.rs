@@ -179,6 +179,9 @@ impl From<NodeError> for Problem {
             NodeError::Query(QueryError::WrongClock) => {
                 problem(Code::Unavailable).with_hint(remedy(Reason::Clock))
             }
+            NodeError::Query(QueryError::Damaged) => {
+                problem(Code::StoreFailed).with_hint(remedy(Reason::Damaged))
+            }
             NodeError::Query(_) | NodeError::Peer(_) => problem(Code::NoAnswer)
                 .with_hint("check this machine's connection, and that other nodes are running"),
             NodeError::Record(RecordError::BadKeyLength) => problem(Code::InvalidRequest),
@@ -565,6 +568,10 @@ const fn remedy(reason: Reason) -> &'static str {
         }
         Reason::KeyFull => {
             "spread the entries over several keys, or try again when entries have expired"
+        }
+        Reason::Damaged => {
+            "start all nodes, and check their disks; if no node has the record, write it again, or run \
+             'kad-node admin drop-damaged' where 'kad-node status' lists damaged records"
         }
         Reason::Failing => "try again, or see 'kad-node status' on the failing nodes",
         Reason::Unreachable => {

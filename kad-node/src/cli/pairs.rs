@@ -125,20 +125,23 @@ pub(super) async fn print_response(
         .map_err(io::Error::other);
     let mut lines = StreamReader::new(body).lines();
     let mut output = BufWriter::new(stdout().map_err(stdout_failure)?);
-    while let Some(line) = lines.next_line().await.map_err(broken_off)? {
-        if let Ok(ProblemLine { mut problem }) = serde_json::from_str(&line) {
-            problem.detail = format!("the output is incomplete: {}", problem.detail);
-            return Err(problem.into());
+    let printed = async {
+        while let Some(line) = lines.next_line().await.map_err(broken_off)? {
+            if let Ok(ProblemLine { mut problem }) = serde_json::from_str(&line) {
+                problem.detail = format!("the output is incomplete: {}", problem.detail);
+                return Err(problem.into());
+            }
+            let line = show(line)? + "\n";
+            let written = output.write_all(line.as_bytes()).await;
+            written.map_err(stdout_failure)?;
         }
-        let line = show(line)? + "\n";
-        output
-            .write_all(line.as_bytes())
-            .await
-            .map_err(stdout_failure)?;
-    }
+        Ok(Output::default())
+    };
+    let printed = printed.await;
 
+    // The lines before a failure may be all that can be saved.
     output.flush().await.map_err(stdout_failure)?;
-    Ok(Output::default())
+    printed
 }
 
 pub(crate) async fn import(args: ImportArgs) -> CommandResult {

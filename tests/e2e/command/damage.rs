@@ -37,6 +37,7 @@ fn a_pack_that_returns_is_read_again_and_a_lost_pack_can_be_given_up() {
     let value = "x".repeat(5000);
     let daemon = standalone(data.path());
     daemon.run(&["put", "large", &value]).text();
+    daemon.run(&["put", "small", "Paris"]).text();
     let is_damaged = || {
         let status = daemon.run(&["status", "--json"]).last_json();
         status["problems"]
@@ -46,8 +47,15 @@ fn a_pack_that_returns_is_read_again_and_a_lost_pack_can_be_given_up() {
 
     fs::rename(&pack, &away).unwrap();
     let error = daemon.run(&["get", "large"]).failure(1);
-    assert!(error.contains("cannot be read"), "{error}");
+    assert!(error.contains("is damaged"), "{error}");
     assert!(is_damaged());
+    for export in [&["admin", "export"][..], &["admin", "export", "--local"]] {
+        let exported = daemon.run(export);
+        assert_eq!(exported.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&exported.stdout).contains("Paris"));
+    }
+    let leases = daemon.run(&["admin", "lease", "ls"]);
+    assert!(leases.stderr.contains("damaged"), "{}", leases.stderr);
     fs::rename(&away, &pack).unwrap();
     assert_eq!(daemon.run(&["get", "large"]).text().trim(), value);
     until("the daemon reads the record again", || !is_damaged());

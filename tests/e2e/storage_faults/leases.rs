@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kad_core::record::{Checked, RecordType};
-use kad_core::{Key, RecordTypeId, UnixTime};
+use kad_core::{Key, QueryError, RecordTypeId, UnixTime};
 use kad_node::cluster::LeaveError;
 use kad_node::diagnostics::{HealthProblem, HealthState};
 use kad_node::testing::{self, Network};
@@ -224,6 +224,10 @@ fn the_republish_delay_is_that_of_the_most_overdue_lease() {
     });
 }
 
+fn is_damaged<T>(result: Result<T, NodeError>) -> bool {
+    result.is_err_and(|error| matches!(error, NodeError::Query(QueryError::Damaged)))
+}
+
 #[test]
 fn a_record_without_an_intact_replica_is_an_error_until_it_is_dropped() {
     testing::run(6, async |network| {
@@ -237,7 +241,7 @@ fn a_record_without_an_intact_replica_is_an_error_until_it_is_dropped() {
         disk.stop(&network, &node).await;
         disk.flip(value(1).as_bytes());
         let node = disk.start(&network, &node).await.unwrap();
-        assert!(matches!(node.get(NAME).await, Err(NodeError::Store(_))));
+        assert!(is_damaged(node.get(NAME).await));
 
         // A restart does not make the node forget it.
         network.sleep(SECOND).await;
@@ -263,5 +267,60 @@ fn a_record_without_an_intact_replica_is_an_error_until_it_is_dropped() {
         assert!(node.get(NAME).await.unwrap().is_none());
         let health = node.diagnostics().health().await.unwrap();
         assert!(!health.problems.contains(&HealthProblem::Damaged(1)));
+    });
+}
+
+#[test]
+fn a_single_node_can_write_and_delete_its_damaged_records() {
+    testing::run(7, async |network| {
+        let disk = Disk::new(None);
+        let cluster = Node::builder().network_kind(NetworkKind::Cluster);
+        let node = network.start(cluster.store(disk.clone())).await.unwrap();
+        node.put("written", value(1)).await.unwrap();
+        node.put("deleted", value(1)).await.unwrap();
+        node.signed().put(NAME, value(1)).await.unwrap();
+        network.sleep(SECOND).await;
+        disk.stop(&network, &node).await;
+        disk.flip(value(1).as_bytes());
+        let node = disk.start(&network, &node).await.unwrap();
+        assert!(is_damaged(node.get("written").await));
+
+        node.put("written", value(2)).await.unwrap();
+        node.delete("deleted").await.unwrap();
+        node.signed().put(NAME, value(2)).await.unwrap();
+        assert_eq!(node.get("written").await.unwrap().unwrap().value, value(2));
+        assert!(node.get("deleted").await.unwrap().is_none());
+        assert_eq!(node.local_store().count_damaged(), 0);
+    });
+}
+
+#[test]
+fn the_damaged_replica_of_a_peer_confirms_neither_an_old_value_nor_an_absence() {
+    testing::run(8, async |network| {
+        let disk = Disk::new(None);
+        let cluster = || Node::builder().network_kind(NetworkKind::Cluster);
+        let damaged = network.start(cluster().store(disk.clone())).await.unwrap();
+        let others = network.start_many(2, cluster()).await.unwrap();
+        network.sleep(MINUTE).await;
+        for key in ["changed", "intact"] {
+            damaged.put(key, value(1)).wait_for_all().await.unwrap();
+        }
+
+        network.crash(&others[0]).await;
+        for key in ["changed", "new"] {
+            damaged.put(key, value(2)).await.unwrap();
+        }
+        network.crash(&others[1]).await;
+        disk.stop(&network, &damaged).await;
+        disk.flip(value(2).as_bytes());
+        let _damaged = disk.start(&network, &damaged).await.unwrap();
+        let stale = network.restart(&others[0]).await.unwrap();
+        network.sleep(MINUTE).await;
+
+        assert!(is_damaged(stale.get("new").await));
+        assert!(!stale.get("changed").await.unwrap().unwrap().is_confirmed);
+        let export = stale.pairs().export("").await.unwrap();
+        let lines: Vec<bool> = export.map(|line| line.is_ok()).collect().await;
+        assert_eq!(lines, [true, false]);
     });
 }

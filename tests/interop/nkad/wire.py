@@ -537,6 +537,7 @@ class Coverage(IntEnum):
     UNKNOWN_KIND = 0x06
     STORES_NOTHING = 0x08
     CLOCK_AHEAD = 0x0A
+    DAMAGED = 0x0C
 
     @classmethod
     def _missing_(cls, value: object) -> Coverage:

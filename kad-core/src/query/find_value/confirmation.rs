@@ -208,6 +208,15 @@ impl<A: Address> FindValueTask<A> {
         }
     }
 
+    /// Whether a damaged replica shows that the key has a record. Any stranger can claim one, so in an
+    /// open network its answer is only left out of the quorum.
+    pub(super) fn is_damaged(&self) -> bool {
+        let mut of_peers = self.answers.values().map(|(_, coverage)| *coverage);
+        self.local_answer == Some(Coverage::Damaged)
+            || self.policy.kind.is_trusted()
+                && of_peers.any(|coverage| coverage == Coverage::Damaged)
+    }
+
     fn tally(&self, lookup: &Lookup<A>, evidence: Evidence) -> Tally {
         let has_ended = evidence != Evidence::Records;
         // Writes reach the closest nodes, so only these reliably have the newest version. The
@@ -259,6 +268,7 @@ impl<A: Address> FindValueTask<A> {
         let is_reliable = match coverage {
             Coverage::StoresNothing => return Vote::No(Reason::StoresNothing),
             Coverage::UnknownKind => return Vote::No(Reason::UnknownKind),
+            Coverage::Damaged => return Vote::No(Reason::Damaged),
             // Like an invalid record, a record with a wrong date does not void the rest of a list.
             Coverage::WrongClock if is_list && has_records => true,
             // A store has only one version of a record, so the clock has hidden no newer version.

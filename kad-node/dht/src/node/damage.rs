@@ -32,6 +32,13 @@ const PAGE_SIZE: usize = 256;
 const MAX_READS: usize = 8;
 
 impl LocalStore<'_> {
+    /// The number of records that were found damaged, and are not restored yet. The lists of
+    /// [records](Self::records) and of [leases](Self::leases) lack them.
+    #[must_use]
+    pub fn count_damaged(self) -> usize {
+        self.node.inner.reader.count_damaged()
+    }
+
     /// Gives up the records that are [damaged](crate::diagnostics::HealthProblem::Damaged) in this
     /// node's store, and returns their number. Their leases end, and an older version of such a
     /// record may return.

@@ -29,16 +29,25 @@ pub(super) async fn list(
 
     let mut leases = Vec::new();
     let mut last_key = None;
+    let mut next = None;
     while let Some(entry) = entries.try_next().await? {
         // The position is a key, so a page cannot end between two leases of one key.
         if leases.len() >= limit && last_key != Some(entry.key) {
-            let next = last_key.as_ref().map(Key::to_string);
-            return Ok(Json(Leases { leases, next }));
+            next = last_key.as_ref().map(Key::to_string);
+            break;
         }
         last_key = Some(entry.key);
         leases.extend(describe(&entry));
     }
-    Ok(Json(Leases { leases, next: None }))
+
+    let warning = (api.node.local_store().count_damaged() > 0).then(|| {
+        "the list lacks the leases of damaged records; 'kad-node status' says more".to_owned()
+    });
+    Ok(Json(Leases {
+        leases,
+        next,
+        warning,
+    }))
 }
 
 pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<Leases> {
@@ -68,7 +77,11 @@ pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<L
         let problem = Problem::new(Code::Conflict, "the record publishes the name of a file");
         return Err(problem.with_hint("'kad-node file pin rm NAME' removes the name"));
     }
-    Ok(Json(Leases { leases, next: None }))
+    Ok(Json(Leases {
+        leases,
+        next: None,
+        warning: None,
+    }))
 }
 
 /// `None` for an immutable value, which the node does not list as a lease.

@@ -218,6 +218,9 @@ pub(crate) struct Leases {
     pub(crate) leases: Vec<Lease>,
     /// The position of the next page; null after the last page.
     pub(crate) next: Option<String>,
+    /// Why the list may lack leases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) warning: Option<String>,
 }
 
 /// A record that the node republishes.

@@ -7,7 +7,7 @@ use crate::cli::arguments::NodeArgs;
 use crate::cli::client::{Client, PAGE_SIZE};
 use crate::cli::failure::Failure;
 use crate::cli::format::{Columns, counted, date};
-use crate::cli::output::{CommandResult, Output};
+use crate::cli::output::{CommandResult, Output, warn};
 use crate::cli::session::running_node;
 use crate::cli::untrusted::Untrusted;
 
@@ -51,7 +51,14 @@ async fn list(client: &Client) -> CommandResult {
     } else {
         table(&leases)
     };
-    Ok(Output::new(Leases { leases, next: None }, text))
+    Ok(Output::new(
+        Leases {
+            leases,
+            next: None,
+            warning: None,
+        },
+        text,
+    ))
 }
 
 async fn remove(client: &Client, key: Key) -> CommandResult {
@@ -67,6 +74,7 @@ async fn remove(client: &Client, key: Key) -> CommandResult {
 /// The leases of all pages, sorted by name.
 pub(super) async fn all(client: &Client) -> Result<Vec<Lease>, Failure> {
     let mut leases = Vec::new();
+    let mut warning = None;
     let mut query = LeasesQuery {
         after: None,
         limit: Some(PAGE_SIZE),
@@ -74,8 +82,10 @@ pub(super) async fn all(client: &Client) -> Result<Vec<Lease>, Failure> {
     loop {
         let page: Leases = client.get("/v1/leases").query(&query).json().await?;
         leases.extend(page.leases);
+        warning = warning.or(page.warning);
         query.after = page.next;
         if query.after.is_none() {
+            warning.iter().for_each(|warning| warn(warning));
             leases.sort_by(|left, right| left.name.cmp(&right.name));
             return Ok(leases);
         }

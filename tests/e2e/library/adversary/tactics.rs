@@ -247,6 +247,7 @@ fn coverages() -> Vec<Coverage> {
         Coverage::UnknownKind => Coverage::UnknownKind,
         Coverage::StoresNothing => Coverage::StoresNothing,
         Coverage::ClockAhead => Coverage::ClockAhead,
+        Coverage::Damaged => Coverage::Damaged,
         // The protocol has no code for these two.
         ; except Coverage::Postponed | Coverage::WrongClock
     })

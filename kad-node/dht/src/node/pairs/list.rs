@@ -2,9 +2,10 @@
 //! ordinary read then decides about each key, with its quorum, its validator and its read repair.
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::outcome::QueryStats;
+use kad_core::quorum::Reason;
 use kad_core::record::{CLOCK_TOLERANCE, Slot, reissue};
 use kad_core::{Key, Kind, QueryError, Read, UnixTime};
 use kad_store::StoreError;
@@ -34,16 +35,43 @@ pub(super) async fn of_cluster(node: Node, prefix: Bytes) -> Result<Items, Pairs
             return Ok::<_, PairsError>(None);
         }
         let reads = Vec::from_iter(batch.into_iter().map(|key| read_confirmed(&keys.node, key)));
-        let pairs = try_join_all(reads).await?;
-        Ok(Some((
-            stream::iter(pairs.into_iter().flatten().map(Ok)),
-            keys,
-        )))
+        let pairs = join_all(reads).await.into_iter();
+        let pairs = pairs.filter_map(|pair| pair.map_err(PairsError::from).transpose());
+        Ok(Some((stream::iter(pairs), keys)))
     });
 
     // A holder cannot check the prefix of a damaged replica.
     let matches = move |listed: &ListedPair| std::future::ready(listed.key.starts_with(&prefix));
-    Ok(batches.try_flatten().try_filter(matches).boxed())
+    Ok(report_damage_last(
+        batches.try_flatten().try_filter(matches).boxed(),
+    ))
+}
+
+/// Ends a list at its first error, but goes on after damaged pairs, so that all readable pairs can be
+/// saved.
+fn report_damage_last(items: Items) -> Items {
+    let items = stream::try_unfold((items, None), |(mut items, mut damage)| async move {
+        loop {
+            match items.next().await {
+                Some(Ok(pair)) => return Ok(Some((pair, (items, damage)))),
+                Some(Err(PairsError::Node(error))) if is_damage(&error) => damage = Some(error),
+                Some(Err(error)) => return Err(error),
+                None => return damage.map_or(Ok(None), |error| Err(error.into())),
+            }
+        }
+    });
+    items.boxed()
+}
+
+fn is_damage(error: &NodeError) -> bool {
+    match error {
+        NodeError::Query(QueryError::Damaged) => true,
+        NodeError::Store(error) => matches!(**error, StoreError::Corrupt { .. }),
+        NodeError::QuorumNotMet { shortfall, .. } => shortfall
+            .cause
+            .is_some_and(|cause| cause.reason == Reason::Damaged),
+        _ => false,
+    }
 }
 
 async fn read_confirmed(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeError> {
@@ -66,42 +94,28 @@ async fn read_confirmed(node: &Node, key: Key) -> Result<Option<ListedPair>, Nod
     Ok(listed(&NewestVersion::new(found, stats), node.now()))
 }
 
-/// The list fails for a damaged pair only at its end, so that all readable pairs can be saved.
 pub(super) fn of_node(node: Node, prefix: Bytes) -> Items {
     let server = PairsServer {
         reader: node.inner.reader.clone(),
         storage: node.inner.storage.clone(),
         environment: node.inner.environment.clone(),
     };
-    let page = Page {
-        last: Page::START,
-        keys: Vec::new(),
-    };
-    let start = (node, server, Visit::List { prefix }, page, None);
-
-    let items = stream::try_unfold(start, |state| async move {
-        let (node, server, visit, mut page, mut damage) = state;
-        loop {
-            while let Some(key) = page.keys.pop() {
-                match read_local(&node, key).await {
-                    Ok(Some(pair)) => return Ok(Some((pair, (node, server, visit, page, damage)))),
-                    Ok(None) => {}
-                    Err(NodeError::Store(error))
-                        if matches!(*error, StoreError::Corrupt { .. }) =>
-                    {
-                        damage = Some(NodeError::Store(error));
-                    }
-                    Err(error) => return Err(error.into()),
-                }
+    let visit = Visit::List { prefix };
+    let pages = stream::try_unfold(Page::START, move |after| {
+        let (server, visit) = (server.clone(), visit.clone());
+        async move {
+            if after == Page::END {
+                return Ok::<_, NodeError>(None);
             }
-            if page.last == Page::END {
-                return damage.map_or(Ok(None), |error| Err(error.into()));
-            }
-            page = server.visit(visit.clone(), page.last).await?;
-            page.keys.reverse();
+            let page = server.visit(visit, after).await?;
+            Ok(Some((stream::iter(page.keys).map(Ok), page.last)))
         }
     });
-    items.boxed()
+    let pairs = pages.try_flatten().try_filter_map(move |key| {
+        let node = node.clone();
+        async move { read_local(&node, key).await }
+    });
+    report_damage_last(pairs.map_err(PairsError::from).boxed())
 }
 
 async fn read_local(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeError> {
