@@ -96,8 +96,13 @@ impl Store {
         );
 
         let mut rebuilt = Vec::new();
+        let mut misplaced = Vec::new();
         for (slot, times) in self.slots_without_entry(audit)? {
             let key = slot_to_bytes(&slot);
+            if times.expiry.or(times.due).is_none() && self.has_misplaced_body(&slot) {
+                misplaced.push(removal(Table::Bodies, Bytes::copy_from_slice(&key)));
+                continue;
+            }
             rebuilt.extend(self.rebuild_entry(&slot, times)?.map(|entry| Change {
                 table: Table::Entries,
                 key: Bytes::copy_from_slice(&key),
@@ -111,6 +116,7 @@ impl Store {
         let strays = audit.damaged.iter().filter(|key| !is_rebuilt(key));
         let strays = Vec::from_iter(strays.map(|key| removal(Table::Entries, key.clone())));
         self.commit_pages(&rebuilt)?;
+        self.commit_pages(&misplaced)?;
         self.commit_pages(&strays)?;
 
         self.remove_stray_index_rows(Table::ByExpiry)?;
@@ -151,6 +157,21 @@ impl Store {
             }
         }
         Ok(slots)
+    }
+
+    /// Whether the body in a slot belongs to another slot that has an entry. The damage was then in the
+    /// key of its row, and no replica could ever restore a record in this slot.
+    fn has_misplaced_body(&self, slot: &Slot) -> bool {
+        let body = self.tables.body(slot).ok().flatten();
+        let raw = body.and_then(|body| RawRecord::parse(body, UnixTime::default()).ok());
+        raw.is_some_and(|raw| {
+            let own = Slot {
+                key: raw.derive_key(),
+                kind: raw.kind(),
+                subkey: raw.subkey(),
+            };
+            own != *slot && matches!(self.tables.entry(&own), Ok(Some(_)))
+        })
     }
 
     /// The entry for a slot; `None` if no other table knows the slot.

@@ -373,7 +373,8 @@ fn check(seed: u64) {
 #[cfg(unix)]
 #[ignore = "slow: .ci/run"]
 fn twenty_histories_of_storage_faults_lose_no_pair() {
-    check_seeds(0..20, 2, check);
+    // Seed 424 flips a bit in the key of a body, and then rebuilds the database.
+    check_seeds((0..20).chain([424]), 2, check);
 }
 
 /// `KAD_FAULT_SEEDS=7` repeats one history, and `KAD_FAULT_SEEDS=7-9` several.
