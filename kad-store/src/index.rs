@@ -147,7 +147,10 @@ impl Trees {
 impl Index {
     /// Replaces the record of a slot.
     pub(crate) fn replace(&mut self, slot: &Slot, before: Option<Entry>, after: Option<Entry>) {
-        if after.is_some_and(|entry| entry.is_damaged) {
+        // No node serves an expired record that is only protected from deletion, so none can restore
+        // it. Its damage counts once it is needed again.
+        if after.is_some_and(|entry| entry.is_damaged && !(entry.is_protected && entry.is_unlisted))
+        {
             self.damaged.insert(*slot);
         } else {
             self.damaged.remove(slot);

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kad_dht::unstable::Internals;
 use kad_node::files::PutFileOptions;
 use kad_node::files::pins::{PinError, PinFilter};
 use kad_node::testing::{self, Network};
@@ -130,6 +131,7 @@ impl History {
         self.end_faults(u64::MAX).await;
         self.network.sleep(HOUR).await;
         for machine in &self.machines {
+            self.drop_damaged_sole_replicas(machine).await;
             let problems = machine.node.diagnostics().health().await.unwrap().problems;
             assert!(problems.is_empty(), "{}: {problems:?}", self.place(machine));
         }
@@ -142,6 +144,18 @@ impl History {
             );
         }
         self.lose_a_chunk_everywhere().await;
+    }
+
+    /// A wrong clock lets a chunk of a removed version outlast its other replicas. No other damage may
+    /// be left.
+    async fn drop_damaged_sole_replicas(&self, machine: &Machine) {
+        let reader = |machine: &Machine| Internals::of(&machine.node).reader().clone();
+        for slot in reader(machine).damaged(None, usize::MAX) {
+            let holds = |other: &&Machine| reader(other).entry(&slot).unwrap().is_some();
+            let holders = self.machines.iter().filter(holds).count();
+            assert_eq!(holders, 1, "{}: not restored", self.place(machine));
+        }
+        machine.node.local_store().drop_damaged().await.unwrap();
     }
 
     fn bytes(&mut self, length: usize) -> Vec<u8> {
