@@ -15,11 +15,11 @@ fn standalone(data: &Path) -> Daemon {
 fn a_daemon_writes_its_deleted_database_again() {
     let data = tempfile::tempdir().unwrap();
     let database = data.path().join("records.redb");
-    let daemon = standalone(data.path());
+    let mut daemon = standalone(data.path());
     daemon.run(&["put", "before", "Paris"]).text();
 
     fs::remove_file(&database).unwrap();
-    until("the idle daemon writes its file", || database.exists());
+    daemon.wait_for_log("was written again");
     fs::remove_file(&database).unwrap();
     daemon.run(&["put", "after", "Lyon"]).text();
     daemon.stop(Signal::SIGKILL);
