@@ -39,6 +39,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ::redb::backends::FileBackend;
 use ::redb::{
     AccessGuard, Builder, Database, DatabaseError, Error as RedbError, ReadOnlyTable,
     ReadableDatabase, ReadableTable as _, ReadableTableMetadata as _, StorageError,
@@ -165,9 +166,9 @@ impl RedbBackend {
         })?;
         Self::with_opener(
             path.clone(),
-            Box::new(move || {
-                let database = builder()
-                    .open(&path)
+            Box::new(move |file| {
+                let database = FileBackend::new(file)
+                    .and_then(|backend| builder().create_with_backend(backend))
                     .map_err(|error| open_error(&path, error))?;
                 check_format(&database, &path)?;
                 Ok(database)

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -26,8 +26,8 @@ const MAX_SET_ASIDE: usize = 3;
 /// The pause after a failed attempt to write the file again. An attempt reads the whole file.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Opens the file; called again after each I/O error.
-pub(super) type Open = Box<dyn Fn() -> Result<Database, StoreError> + Send + Sync>;
+/// Opens the database in a file; called again after each I/O error.
+pub(super) type Open = Box<dyn Fn(File) -> Result<Database, StoreError> + Send + Sync>;
 
 pub(super) struct DatabaseFile {
     pub(super) path: PathBuf,
@@ -39,7 +39,7 @@ pub(super) struct DatabaseFile {
     /// `None` while the file cannot be opened.
     database: Mutex<Option<Database>>,
     /// The file of `database`, under whichever name it has now.
-    handle: Mutex<Option<File>>,
+    handle: Mutex<File>,
     /// The length at which the database has left that file.
     length: AtomicU64,
     /// The tables as of the last commit.
@@ -71,8 +71,9 @@ enum Location {
 impl DatabaseFile {
     /// Opens the database, unless the directory of packs beside it belongs to another store.
     pub(super) fn open(path: PathBuf, open: Open) -> Result<Self, StoreError> {
+        let file = open_file(&path)?;
         let (database, committed, id) = catch_panic(|| {
-            let database = open()?;
+            let database = open(file.try_clone()?)?;
             let expected = expected_by(&database).map_err(store_error)?;
             marker::check(&path, expected)?;
             let committed = tables_of(&database)?;
@@ -83,8 +84,8 @@ impl DatabaseFile {
             lost_bodies: Mutex::default(),
             open,
             database: Mutex::new(Some(database)),
-            handle: Mutex::new(File::open(&path).ok()),
-            length: AtomicU64::new(fs::metadata(&path).map_or(0, |file| file.len())),
+            length: AtomicU64::new(file.metadata().map_or(0, |file| file.len())),
+            handle: Mutex::new(file),
             committed: RwLock::new(Some(committed)),
             has_failed: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
@@ -206,13 +207,15 @@ impl DatabaseFile {
     fn reopen_if_failed(&self, database: &mut Option<Database>) -> Result<(), StoreError> {
         // The open file may be the only access to the records, and its name may mean another file.
         if self.has_failed.load(Ordering::Relaxed) && self.location() == Location::InPlace {
-            self.reopen(database)?;
+            self.reopen(database, open_file(&self.path)?)?;
         }
         Ok(())
     }
 
-    /// Opens the file again, while readers wait. Takes milliseconds for a file of any size.
-    fn reopen(&self, database: &mut Option<Database>) -> Result<(), StoreError> {
+    /// Opens the database again in `file`, which may have lost its name by now. Readers wait, for
+    /// milliseconds with a file of any size.
+    fn reopen(&self, database: &mut Option<Database>, file: File) -> Result<(), StoreError> {
+        let handle = file.try_clone()?;
         let mut committed = self.committed.write();
         self.has_failed.store(true, Ordering::Relaxed);
 
@@ -220,8 +223,8 @@ impl DatabaseFile {
         *committed = None;
         let opened = self.resizing(|| {
             close(database);
-            *self.handle.lock() = File::open(&self.path).ok();
-            catch_panic(|| (self.open)())
+            *self.handle.lock() = handle;
+            catch_panic(|| (self.open)(file))
         })?;
         *committed = Some(catch_panic(|| tables_of(&opened))?);
         *database = Some(opened);
@@ -234,8 +237,7 @@ impl DatabaseFile {
     fn resizing<T>(&self, call: impl FnOnce() -> T) -> T {
         self.length.store(0, Ordering::Relaxed);
         let result = call();
-        let file = self.handle.lock().as_ref().map(File::metadata);
-        let length = file.and_then(Result::ok).map_or(0, |file| file.len());
+        let length = self.handle.lock().metadata().map_or(0, |file| file.len());
         self.length.store(length, Ordering::Relaxed);
         result
     }
@@ -279,6 +281,7 @@ impl DatabaseFile {
         remove_if_present(&copy)?;
         let lost = catch_panic(|| salvage::copy(&*self.tables()?, self.id, &copy))
             .inspect_err(|_| drop(remove_if_present(&copy)))?;
+        let file = open_file(&copy)?;
 
         // With a link, the store is never without a file. Some file systems have no links.
         if let Some(aside) = &aside {
@@ -290,7 +293,7 @@ impl DatabaseFile {
         self.has_loss
             .fetch_or(was_damaged || lost.has_unreadable_rows, Ordering::Relaxed);
         self.lost_bodies.lock().extend(lost.bodies);
-        self.reopen(database)?;
+        self.reopen(database, file)?;
         sync_directory_of(&self.path)?;
 
         let path = self.path.display();
@@ -339,7 +342,7 @@ impl DatabaseFile {
         use std::os::unix::fs::MetadataExt as _;
 
         let length = self.length.load(Ordering::Relaxed);
-        let Some(Ok(open)) = self.handle.lock().as_ref().map(File::metadata) else {
+        let Ok(open) = self.handle.lock().metadata() else {
             return Location::InPlace;
         };
         match fs::metadata(&self.path) {
@@ -362,7 +365,6 @@ impl DatabaseFile {
     #[cfg(not(unix))]
     fn location(&self) -> Location {
         match self.path.try_exists() {
-            _ if self.handle.lock().is_none() => Location::InPlace,
             Ok(true) => Location::InPlace,
             Ok(false) => Location::Deleted,
             Err(_) => Location::Elsewhere,
@@ -383,6 +385,10 @@ impl Drop for DatabaseFile {
         *self.committed.get_mut() = None;
         close(self.database.get_mut());
     }
+}
+
+fn open_file(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).open(path)
 }
 
 /// Closes a database. That writes to it, which may panic on a damaged page.

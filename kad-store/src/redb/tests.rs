@@ -47,7 +47,8 @@ impl Disk {
     fn backend(&self, path: PathBuf) -> RedbBackend {
         self.is_broken.store(false, Ordering::SeqCst);
         let disk = self.clone();
-        let open = move || {
+        std::fs::write(&path, "").unwrap();
+        let open = move |_| {
             // Without a cache, every read reaches the disk.
             let database = Builder::new()
                 .set_cache_size(0)
@@ -439,4 +440,35 @@ fn the_database_file_shrinks_after_its_small_records_were_removed() {
         11
     );
     remove_large(&mut store, 0..1).unwrap();
+}
+
+#[test]
+#[cfg(unix)]
+fn a_database_that_is_deleted_again_while_it_is_written_again_keeps_its_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    create(&path).unwrap();
+    let deletes = Arc::new(AtomicBool::new(false));
+    let (name, is_deleted) = (path.clone(), deletes.clone());
+    let open = move |file| {
+        if is_deleted.swap(false, Ordering::SeqCst) {
+            std::fs::remove_file(&name)?;
+        }
+        FileBackend::new(file)
+            .and_then(|backend| Builder::new().create_with_backend(backend))
+            .map_err(store_error)
+    };
+    let backend = RedbBackend::with_opener(path.clone(), Box::new(open)).unwrap();
+    let mut store = Store::open(backend, Limits::default()).unwrap();
+    put(&mut store, 1).unwrap();
+    store.flush().unwrap();
+
+    deletes.store(true, Ordering::SeqCst);
+    std::fs::remove_file(&path).unwrap();
+    store.maintain().unwrap();
+    assert!(!deletes.load(Ordering::SeqCst) && holds(&store, 1));
+    drop(store);
+
+    let backend = RedbBackend::open(&path, &RedbConfig::default()).unwrap();
+    assert!(holds(&Store::open(backend, Limits::default()).unwrap(), 1));
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use crate::command::process::{Daemon, kad_node, path, until};
+use crate::command::process::{Daemon, finish, kad_node, path, until};
 
 fn standalone(data: &Path) -> Daemon {
     Daemon::spawn(kad_node().args(["run", "--data", path(data)]))
@@ -65,4 +65,22 @@ fn a_pack_that_returns_is_read_again_and_a_lost_pack_can_be_given_up() {
     let dropped = daemon.run(&["admin", "drop-damaged"]).text();
     assert_eq!(dropped.trim(), "dropped 1 damaged record");
     assert!(!is_damaged());
+}
+
+#[test]
+fn a_truncated_database_is_refused_with_the_ways_to_go_on() {
+    let data = tempfile::tempdir().unwrap();
+    let daemon = standalone(data.path());
+    daemon.run(&["put", "city", "Paris"]).text();
+    daemon.stop(Signal::SIGTERM);
+    let database = data.path().join("records.redb");
+    let bytes = fs::read(&database).unwrap();
+    fs::write(&database, &bytes[..8192]).unwrap();
+
+    let error = finish(kad_node().args(["run", "--data", path(data.path())])).failure(2);
+    assert!(
+        error.contains("backup") && error.contains("start-empty"),
+        "{error}"
+    );
+    assert_eq!(fs::read(&database).unwrap(), bytes[..8192]);
 }
