@@ -162,8 +162,8 @@ fn execute_as(
 /// Leased records that one of the `signers` has signed are [signed again](reissue) if they are due
 /// or have expired. Leased records of the application's types are reissued if they are due.
 ///
-/// A damaged record is not absent: the reply has [`Coverage::Damaged`] for a record with versions,
-/// and otherwise [`Coverage::Partial`].
+/// A damaged record is not absent: the reply has [`Coverage::Damaged`], or [`Coverage::Partial`] for
+/// a kind with subkeys.
 ///
 /// # Errors
 /// Errors of the reader. [`StoreError::Corrupt`] if the application of this node has asked for a
@@ -249,9 +249,7 @@ impl Verifier<'_> {
             (Vec::from_iter(self.single(query)?), None)
         };
         let coverage = match self.unreadable {
-            Some(_) if query.kind == Kind::Immutable || query.kind.has_subkeys() => {
-                Coverage::Partial
-            }
+            Some(_) if query.kind.has_subkeys() => Coverage::Partial,
             Some(_) => Coverage::Damaged,
             None => self.reader.coverage(query.key, query.kind, self.now),
         };

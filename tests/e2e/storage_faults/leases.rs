@@ -324,3 +324,20 @@ fn the_damaged_replica_of_a_peer_confirms_neither_an_old_value_nor_an_absence() 
         assert_eq!(lines, [true, false]);
     });
 }
+
+#[test]
+fn an_immutable_value_that_is_damaged_on_its_only_holder_is_not_absent_for_a_client() {
+    testing::run(9, async |network| {
+        let disk = Disk::new(None);
+        let cluster = || Node::builder().network_kind(NetworkKind::Cluster);
+        let holder = network.start(cluster().store(disk.clone())).await.unwrap();
+        let key = holder.immutable().put(value(1)).await.unwrap().key;
+        disk.stop(&network, &holder).await;
+        disk.flip(value(1).as_bytes());
+        let _holder = disk.start(&network, &holder).await.unwrap();
+
+        let client = cluster().mode(ModePolicy::Client);
+        let client = network.start(client).await.unwrap();
+        assert!(is_damaged(client.immutable().get(key).await));
+    });
+}

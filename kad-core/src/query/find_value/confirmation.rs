@@ -268,6 +268,8 @@ impl<A: Address> FindValueTask<A> {
         let is_reliable = match coverage {
             Coverage::StoresNothing => return Vote::No(Reason::StoresNothing),
             Coverage::UnknownKind => return Vote::No(Reason::UnknownKind),
+            // An immutable value has no version that the damage could hide.
+            Coverage::Damaged if self.request.kind == Kind::Immutable => false,
             Coverage::Damaged => return Vote::No(Reason::Damaged),
             // Like an invalid record, a record with a wrong date does not void the rest of a list.
             Coverage::WrongClock if is_list && has_records => true,

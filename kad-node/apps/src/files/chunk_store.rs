@@ -174,8 +174,11 @@ impl ChunkStore for AppNode {
     }
 
     async fn get(&self, key: Key) -> Result<Option<FoundChunk>, NodeError> {
-        let value = self.internals().get_large(key).await?;
-        Ok(value.map(FoundChunk::from))
+        match self.internals().get_large(key).await {
+            // Parity replaces a damaged chunk like a missing one.
+            Err(NodeError::Query(QueryError::Damaged)) => Ok(None),
+            value => Ok(value?.map(FoundChunk::from)),
+        }
     }
 
     async fn is_under_replicated(
