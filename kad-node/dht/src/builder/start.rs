@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kad_core::{ErrorChain, Keypair, NetworkId, NetworkKind};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
-use kad_net::quic::{NatConfig, QuicConfig, QuicTransport};
+use kad_net::quic::{BindError, NatConfig, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
 use kad_net::{BoxFuture, Transport, WireAddress as _};
 use kad_store::Deadlines;
@@ -170,8 +170,11 @@ impl Builder {
 
         // A wrong address must be refused before the store is converted. The port of a node with a
         // shared store may be in use until this node takes that store over.
-        if !has_default_listen && self.socket.is_none() && self.store.0.is_none() {
-            config.check_listen()?;
+        if !has_default_listen && self.socket.is_none() {
+            match config.check_listen() {
+                Err(BindError::PortInUse { .. }) if self.store.0.is_some() => {}
+                checked => checked?,
+            }
         }
 
         // Open the store before binding, because only the process that owns the store may use its
