@@ -89,3 +89,10 @@ def test_the_read_only_token_reads_a_batch_and_writes_none(network: Network) -> 
     assert node.request("POST", GET, b"[]", reading).json() == {"failed": 0, "outcomes": []}
     assert node.request("POST", PUT, b"[]", reading).problem() == (403, "forbidden")
     assert node.request("POST", GET, b"[]", {"Authorization": ""}).problem() == (401, "unauthorized")
+
+
+def test_a_batch_may_begin_with_a_byte_order_mark(network: Network) -> None:
+    (node,) = network.servers(1)
+    put = node.request("POST", PUT, json.dumps([["city", "Rome"]]).encode("utf-8-sig")).json()
+    assert codes(put) == [None]
+    assert node.request("GET", "/v1/kv/city").body == b"Rome"

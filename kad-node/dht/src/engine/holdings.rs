@@ -33,7 +33,7 @@ pub(crate) fn protocol() -> Protocol {
 pub enum Check {
     /// It looks the key up in memory.
     Index,
-    /// It reads the value, and removes it if it is damaged.
+    /// It reads the value, and flags it if it is damaged.
     Read,
     /// It looks for the entry of the value, which may have expired.
     Undeleted,

@@ -22,7 +22,7 @@ const PARALLEL_REGIONS: usize = 4;
 pub struct HolderCount {
     /// Nodes that hold the value. With [`Check::Index`], counting may stop at the needed number.
     pub holders: usize,
-    /// Nodes that have removed a damaged replica.
+    /// Nodes that have found their replica damaged.
     pub damaged: usize,
     /// Nodes that lack a good replica, and would accept one.
     pub lacking: usize,

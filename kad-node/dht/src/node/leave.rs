@@ -144,8 +144,8 @@ impl Cluster<'_> {
     /// Call [`shutdown`](Node::shutdown) next. Until then, the node serves reads but accepts no
     /// records.
     ///
-    /// In a trusted network, the other holders first read their replicas of this node's values, and
-    /// remove any that are damaged. The call succeeds once every record is stored, with the TTL
+    /// In a trusted network, the other holders first read their replicas of this node's values, so
+    /// that no damaged one counts. The call succeeds once every record is stored, with the TTL
     /// that it has here, on all nodes that should hold it and have space, and on at least one node.
     /// Leases are handed over as ordinary records, which expire unless another node leases them.
     /// Records that an application keeps for a whole closed network do not expire. `progress` must
