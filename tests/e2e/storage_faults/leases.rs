@@ -341,3 +341,31 @@ fn an_immutable_value_that_is_damaged_on_its_only_holder_is_not_absent_for_a_cli
         assert!(is_damaged(client.immutable().get(key).await));
     });
 }
+
+#[test]
+fn a_node_that_leaves_replaces_the_replicas_whose_damage_nobody_has_seen() {
+    testing::run(10, async |network| {
+        let disk = Disk::new(None);
+        let cluster = || Node::builder().network_kind(NetworkKind::Cluster);
+        let leaving = network.start(cluster()).await.unwrap();
+        let staying = network.start(cluster().store(disk.clone())).await.unwrap();
+        network.sleep(MINUTE).await;
+        leaving.put(NAME, value(1)).await.unwrap();
+        leaving.signed().put(NAME, value(1)).await.unwrap();
+        let key = leaving.immutable().put(value(1)).await.unwrap().key;
+        network.sleep(SECOND).await;
+        disk.stop(&network, &staying).await;
+        disk.flip(value(1).as_bytes());
+        let staying = disk.start(&network, &staying).await.unwrap();
+        network.sleep(MINUTE).await;
+        assert_eq!(staying.local_store().count_damaged(), 0);
+
+        leaving.cluster().leave(|_| ()).await.unwrap();
+        network.crash(&leaving).await;
+
+        assert_eq!(staying.get(NAME).await.unwrap().unwrap().value, value(1));
+        let signed = staying.signed().get(leaving.id(), NAME).await.unwrap();
+        assert_eq!(signed.unwrap().value, value(1));
+        assert!(staying.immutable().get(key).await.unwrap().is_some());
+    });
+}

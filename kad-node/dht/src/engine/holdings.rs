@@ -1,9 +1,10 @@
-//! The calls with which a peer asks which immutable values this node holds.
+//! The calls with which a peer asks which records this node holds.
 //!
 //! ```text
 //!   request   0  key prefixes of 8 bytes      answered from the index in memory
 //!             1  keys of 32 bytes             each value is read, and compared with its hash
 //!             2  keys of 32 bytes             an expired value counts until it is deleted
+//!             3  keys of 32 bytes             the records of all other kinds are read
 //!   answer    accepts records: 0 or 1         then a `Holding` for each key
 //! ```
 
@@ -15,7 +16,7 @@ use kad_core::record::{MAX_RECORD, Slot};
 use kad_core::routing::ID_BYTES;
 use kad_core::{Key, Kind};
 use kad_net::quic::Protocol;
-use kad_store::{Reader, StoreError};
+use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use crate::environment::Environment;
 use crate::storage::Storage;
@@ -37,6 +38,8 @@ pub enum Check {
     Read,
     /// It looks for the entry of the value, which may have expired.
     Undeleted,
+    /// It reads the records of the key other than its immutable value, and flags the damaged ones.
+    ReadMutable,
 }
 
 /// The answer for one key.
@@ -60,6 +63,7 @@ impl Check {
         match self {
             Self::Index => 4096,
             Self::Read => 16,
+            Self::ReadMutable => 64,
             Self::Undeleted => 256,
         }
     }
@@ -67,7 +71,7 @@ impl Check {
     const fn key_bytes(self) -> usize {
         match self {
             Self::Index => PREFIX_BYTES,
-            Self::Read | Self::Undeleted => ID_BYTES,
+            Self::Read | Self::Undeleted | Self::ReadMutable => ID_BYTES,
         }
     }
 
@@ -87,6 +91,7 @@ fn parse_request(request: &[u8]) -> Option<(Check, Vec<Key>)> {
         [0, keys @ ..] => (Check::Index, keys),
         [1, keys @ ..] => (Check::Read, keys),
         [2, keys @ ..] => (Check::Undeleted, keys),
+        [3, keys @ ..] => (Check::ReadMutable, keys),
         _ => return None,
     };
     let keys = keys.chunks_exact(check.key_bytes());
@@ -175,6 +180,9 @@ impl HoldingsServer {
 
     /// Blocks if the value is read.
     fn check(&self, key: Key, check: Check) -> Result<Holding, StoreError> {
+        if check == Check::ReadMutable {
+            return self.read_mutable(key);
+        }
         let slot = Slot::new(key, Kind::Immutable);
         if check == Check::Undeleted {
             let entry = self.reader.entry(&slot)?;
@@ -197,6 +205,27 @@ impl HoldingsServer {
             Err(error) => Err(error),
         }
     }
+
+    fn read_mutable(&self, key: Key) -> Result<Holding, StoreError> {
+        let (mut intact, mut damaged) = (0, 0);
+        let mut after = Some(Slot::new(key, Kind::Immutable));
+        while let Some(slot) = after {
+            let scan = Scan::keys(key, key, MAX_PAGE_RECORDS).after(slot);
+            let page = self.reader.scan(&scan)?;
+            intact += page.records.len();
+            damaged += page.damaged.len();
+            after = page.next;
+        }
+
+        Ok(if damaged > 0 {
+            self.storage.check_damage();
+            Holding::Damaged
+        } else if intact > 0 {
+            Holding::Held
+        } else {
+            Holding::Missing
+        })
+    }
 }
 
 #[cfg(test)]
@@ -218,7 +247,7 @@ mod tests {
             Some((Check::Read, keys[..16].to_vec()))
         );
 
-        for malformed in [&[][..], &[3], &index[..8], &Check::Read.request(&keys)] {
+        for malformed in [&[][..], &[4], &index[..8], &Check::Read.request(&keys)] {
             assert_eq!(parse_request(malformed), None);
         }
     }

@@ -181,12 +181,14 @@ impl<'a> HolderCounter<'a> {
         })
         .await;
 
-        for tally in &mut tallies {
-            if tally.needs_lookup && self.check == Check::Undeleted {
+        for tally in tallies.iter_mut().filter(|tally| tally.needs_lookup) {
+            match self.check {
+                Check::Index if !is_short(tally) => {}
+                Check::Index | Check::Read => self.look_up(tally).await?,
                 // A lookup does not find expired values.
-                tally.count.failed += 1;
-            } else if tally.needs_lookup && (self.check == Check::Read || is_short(tally)) {
-                self.look_up(tally).await?;
+                Check::Undeleted => tally.count.failed += 1,
+                // The call is optional, and a lookup needs the kind.
+                Check::ReadMutable => {}
             }
         }
         Ok(tallies.into_iter().map(|tally| tally.count).collect())

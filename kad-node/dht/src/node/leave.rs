@@ -42,7 +42,7 @@ const EXPIRY_STEP_SECS: u64 = 600;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaveProgress {
-    /// Values of this node whose replicas the other holders have read so far.
+    /// Records of this node whose replicas the other holders have read so far.
     pub verified: u64,
     /// Replicas that were sent so far. A record may need more than one.
     pub sent: u64,
@@ -144,7 +144,7 @@ impl Cluster<'_> {
     /// Call [`shutdown`](Node::shutdown) next. Until then, the node serves reads but accepts no
     /// records.
     ///
-    /// In a trusted network, the other holders first read their replicas of this node's values, so
+    /// In a trusted network, the other holders first read their replicas of this node's records, so
     /// that no damaged one counts. The call succeeds once every record is stored, with the TTL
     /// that it has here, on all nodes that should hold it and have space, and on at least one node.
     /// Leases are handed over as ordinary records, which expire unless another node leases them.
@@ -312,13 +312,14 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Lets the other holders read their replicas of this node's values, so that the census counts
-    /// no damaged replica. Returns the number of values.
+    /// Lets the other holders read their replicas of this node's records, so that the census counts
+    /// no damaged replica. Returns the number of records.
     async fn verify_other_replicas(
         self,
         progress: &mut (impl FnMut(LeaveProgress) + Send),
     ) -> Result<u64, NodeError> {
-        let counter = HolderCounter::new(self.node, Check::Read, 1).without(self.node.id());
+        let counter = |check| HolderCounter::new(self.node, check, 1).without(self.node.id());
+        let (of_values, of_others) = (counter(Check::Read), counter(Check::ReadMutable));
         let mut verified = 0;
         let mut scan = Some(Scan::all(MAX_PAGE_RECORDS));
         while let Some(page) = scan {
@@ -326,20 +327,18 @@ impl Cluster<'_> {
                 .node
                 .read_store(move |reader| reader.entries(&page))
                 .await?;
-            let mut keys = Vec::new();
+            let (mut values, mut others) = (Vec::new(), Vec::new());
             for (slot, entry) in entries {
-                if slot.kind == Kind::Immutable && entry.replicas != ReplicaClass::Shared {
-                    keys.push(slot.key);
+                match slot.kind {
+                    _ if entry.replicas == ReplicaClass::Shared => continue,
+                    Kind::Immutable => values.push(slot.key),
+                    _ => others.push(slot.key),
                 }
+                verified += 1;
             }
-            let batches = keys.chunks(MAX_PAGE_RECORDS / PARALLEL_READS);
-            let counts = try_join_all(batches.map(|keys| counter.count(keys))).await?;
-            // The census would rely on a replica that its holder has failed to read.
-            let is_unverified = |count: &HolderCount| count.holders == 0 && count.failed > 0;
-            if counts.iter().flatten().any(is_unverified) {
-                return Err(QueryError::Unanswered.into());
-            }
-            verified += keys.len() as u64;
+            others.dedup();
+            verify(&of_values, &values).await?;
+            verify(&of_others, &others).await?;
             progress(LeaveProgress {
                 verified,
                 sent: 0,
@@ -428,6 +427,19 @@ impl Cluster<'_> {
         let answers = join_all(self.storing_nodes().await?.into_iter().map(notify)).await;
         Ok(answers.iter().flatten().count())
     }
+}
+
+/// Lets the holders of these ascending keys read their replicas.
+async fn verify(counter: &HolderCounter<'_>, keys: &[Key]) -> Result<(), NodeError> {
+    let batches = keys.chunks(MAX_PAGE_RECORDS / PARALLEL_READS);
+    let counts = try_join_all(batches.map(|keys| counter.count(keys))).await?;
+
+    // The census would rely on a replica that its holder has failed to read.
+    let is_unverified = |count: &HolderCount| count.holders == 0 && count.failed > 0;
+    if counts.iter().flatten().any(is_unverified) {
+        return Err(QueryError::Unanswered.into());
+    }
+    Ok(())
 }
 
 /// Keys of values by their replica class and their expiry.
