@@ -17,24 +17,35 @@ struct Computed(u64);
 
 impl Backend for Computed {
     fn get(&self, _: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
-        Ok(vec![None; keys.len()])
+        let value = |key: &&[u8]| (*key == b"identity/format").then(|| Bytes::from("15"));
+        Ok(keys.iter().map(value).collect())
     }
 
-    fn range(&self, _: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
+        if table != Table::Entries {
+            return Ok(Vec::new());
+        }
         std::thread::sleep(Duration::from_millis(1));
         let step = u64::MAX / self.0;
-        let first = u64::from_be_bytes(*range.start.first_chunk().unwrap()) / step + 1;
+        let first = u64::from_be_bytes(*range.start.first_chunk().unwrap_or(&[0; 8])) / step + 1;
         let pair = |number: u64| {
             let mut slot = vec![0; 65];
-            let mut entry = Vec::with_capacity(50);
+            let mut entry = Vec::with_capacity(58);
             slot[..8].copy_from_slice(&(number * step).to_be_bytes());
             slot[32] = kad_core::Kind::Immutable.to_u8();
             // The layout of `layout.rs`. The expiries are spread over a day.
             entry.put_u64(NOW.as_secs() + 1 + number * 7919 % 86_400);
             entry.put_bytes(0, 14);
             entry.put_u32(65_536);
-            entry.put_u128(u128::from(number) << 64);
-            entry.put_u64(0);
+            entry.put_u64(number);
+            entry.put_bytes(0, 20);
+            let checksum = blake3::hash(&[&slot[..], &entry].concat());
+            entry.put_slice(&checksum.as_bytes()[..4]);
             (slot.into(), entry.into())
         };
         Ok((first..=self.0).take(limit).map(pair).collect())
@@ -85,4 +96,5 @@ fn a_large_store_opens_and_is_compared_with_an_empty_peer() {
     }
     print_peak_memory("compared");
     assert_eq!(store.usage().records, entries);
+    assert_eq!(store.reader().count_damaged(), 0);
 }
