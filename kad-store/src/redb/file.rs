@@ -364,9 +364,13 @@ impl DatabaseFile {
     /// Other systems have no stable way to compare two files.
     #[cfg(not(unix))]
     fn location(&self) -> Location {
-        match self.path.try_exists() {
-            Ok(true) => Location::InPlace,
-            Ok(false) => Location::Deleted,
+        let length = self.length.load(Ordering::Relaxed);
+        match fs::metadata(&self.path) {
+            Ok(named) if named.len() < length.min(self.length.load(Ordering::Relaxed)) => {
+                Location::Truncated
+            }
+            Ok(_) => Location::InPlace,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Location::Deleted,
             Err(_) => Location::Elsewhere,
         }
     }
