@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+#[cfg(unix)]
 use kad_core::ErrorChain;
 use kad_store::{RedbBackend, RedbConfig};
 use kad_test_support::noise;
