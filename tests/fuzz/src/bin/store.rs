@@ -10,8 +10,9 @@ use bytes::Bytes;
 use kad_core::driver::{Due, Leased};
 use kad_core::limits::Source;
 use kad_core::protocol::{FindValue, Found, Want};
+use kad_core::record::version_order;
 use kad_core::replication::summary::Prefix;
-use kad_core::{Record, StoreOp, StoreReply, UnixTime, Verdict};
+use kad_core::{Kind, Record, StoreOp, StoreReply, UnixTime, Verdict};
 use kad_fuzz::frames::{self, NOW, rules};
 use kad_store::answer::execute;
 use kad_store::backend::SLOT_BYTES;
@@ -159,13 +160,15 @@ fn is_served(store: &mut Store, record: &Record) -> bool {
     !found.is_empty()
 }
 
-/// The fuzzer can neither sign nor hash, so only the records of the seeds can be valid.
+/// The fuzzer can neither sign nor hash, so only the records of the seeds can be valid. But no
+/// signature covers the expiry of a typed record, and the store rebuilds a damaged entry from the body.
 fn assert_valid(record: &Record) {
-    assert!(
-        RECORDS
-            .iter()
-            .any(|known| known.as_bytes() == record.as_bytes()),
-        "{record:?}"
-    );
+    let is_same = |known: &Record| match record.kind() {
+        Kind::Application(_) => {
+            known.slot() == record.slot() && version_order(known, record).is_eq()
+        }
+        _ => known.as_bytes() == record.as_bytes(),
+    };
+    assert!(RECORDS.iter().any(is_same), "{record:?}");
     assert!(record.expiry() > NOW);
 }
