@@ -119,27 +119,6 @@ impl PublicKey {
     }
 }
 
-/// All 64 hexadecimal digits.
-impl fmt::Display for PublicKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&crate::Key::from_bytes(self.0), f)
-    }
-}
-
-impl fmt::Debug for PublicKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&crate::Key::from_bytes(self.0), f)
-    }
-}
-
-impl core::str::FromStr for PublicKey {
-    type Err = crate::ParseIdError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(Self(text.parse::<crate::Key>()?.to_bytes()))
-    }
-}
-
 /// An Ed25519 key pair: the identity of a node, or the owner of signed records. Dropping it wipes
 /// the secret.
 #[derive(Clone)]
@@ -163,12 +142,6 @@ impl Keypair {
     #[must_use]
     pub fn public(&self) -> PublicKey {
         PublicKey(self.0.verifying_key().to_bytes())
-    }
-
-    /// The id of the node that has this key.
-    #[must_use]
-    pub fn node_id(&self) -> crate::NodeId {
-        crate::NodeId::from_public_key(&self.public())
     }
 
     /// Signs a message. The signature is deterministic (RFC 8032).

@@ -49,10 +49,10 @@ use self::packet::{Packet, Secret};
 use self::requester::Requester;
 use self::responder::Responder;
 use self::watch::{MAX_WATCHES, Watch};
+use crate::interface::outcome::{self, Finished};
 use crate::operation::{Draft, Writer};
 pub use crate::operation::{PutError, PutErrorKind, PutOptions};
 use crate::protocol::message::Failure;
-use crate::query::outcome::{self, Finished};
 use crate::record::{Slot, chosen_key};
 use crate::wire::EncodeAddress;
 use crate::{

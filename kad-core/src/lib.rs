@@ -159,16 +159,21 @@ extern crate alloc;
 extern crate std;
 
 mod clocks;
+mod config;
+mod contact;
 pub mod crypto;
 pub mod driver;
 #[cfg(feature = "wire")]
 pub mod endpoint;
 mod error_chain;
+mod id;
+mod interface;
 mod kademlia;
 pub mod limits;
 mod lookup;
 #[cfg(feature = "mainline")]
 pub mod mainline;
+mod network;
 pub mod operation;
 pub mod protocol;
 mod query;
@@ -178,30 +183,32 @@ pub mod replication;
 mod rng;
 pub mod routing;
 mod slab;
+mod task;
+mod time;
 #[cfg(feature = "wire")]
 pub mod wire;
 
+pub use self::config::Config;
+pub use self::contact::{Address, Contact};
 pub use self::crypto::{Keypair, PublicKey};
-pub use self::driver::config::{Config, NetworkKind};
-pub use self::driver::input::{
+pub use self::error_chain::ErrorChain;
+pub use self::id::{Distance, Key, NodeId, ParseIdError, Subkey};
+pub use self::interface::input::{
     Command, Input, QueryId, Read, ReplyId, RequestId, StoreId, StoreReply,
 };
-pub use self::driver::output::{Event, Outbox, Output, StoreOp};
-pub use self::driver::stats::Stats;
-pub use self::driver::time::{Duration, Instant, Now, UnixTime};
-pub use self::error_chain::ErrorChain;
+pub use self::interface::outcome;
+pub use self::interface::output::{Event, Outbox, Output, StoreOp};
+pub use self::interface::record_store::RecordStore;
+pub use self::interface::stats::Stats;
 pub use self::kademlia::Kademlia;
 pub use self::limits::access::{
     Access, BanTarget, MAX_BANS, ParseBanTargetError, Subnet, TooManyBans,
 };
+pub use self::network::{NetworkId, NetworkKind, Parameters};
 pub use self::outcome::QueryError;
-pub use self::protocol::network::{NetworkId, Parameters};
 pub use self::query::listing::Listing;
-pub use self::query::outcome;
-pub use self::record::store::RecordStore;
 pub use self::record::{
     Announcement, Checked, KeyValueVersion, Kind, Record, RecordError, RecordType, RecordTypeId,
     Rules, SignedVersion, Verdict,
 };
-pub use self::routing::contact::{Address, Contact};
-pub use self::routing::id::{Distance, Key, NodeId, ParseIdError, Subkey};
+pub use self::time::{Duration, Instant, Now, UnixTime};

@@ -3,7 +3,7 @@
 //! It has no clock and sends nothing: the caller reports responses and failures, and
 //! [`Lookup::next`] returns the next peer. So a lookup can be tested against a simulated network.
 //!
-//! A lookup for records ranks its candidates in the order of holders (`replication/holders.rs`),
+//! A lookup for records ranks its candidates in the order of holders (`routing/holders.rs`),
 //! which in an open network differs from that by distance. *Closest* then means first in that
 //! order.
 //!
@@ -19,7 +19,7 @@
 //! Its query may end sooner: with enough records (`query/find_value.rs`), once a peer is located
 //! (`query/find_node.rs`), or on a timeout (`kademlia/queries.rs`). It may also end later: a read
 //! without a result and a search for the exact k closest wait for overdue responses, and a Sybil
-//! cluster causes further lookups (`routing/density/sybil_defence.rs`).
+//! cluster causes further lookups (`lookup/sybil_defence.rs`).
 //!
 //! ```text
 //!             ┌────────────── on_response(id, closer) ◄────────────┐
@@ -33,16 +33,18 @@ mod delays;
 mod paths;
 mod progress;
 mod recent;
-mod referrers;
 mod shortlist;
+mod sybil_defence;
 
 use alloc::vec::Vec;
 
 pub(crate) use self::delays::{CHECK_INTERVAL, Delays, MIN_ALLOWANCE, SlowSubnets};
 use self::paths::PathCheck;
 pub(crate) use self::recent::RecentHolders;
-pub(crate) use self::referrers::Referrers;
 use self::shortlist::{Candidate, Hint, Shortlist, State};
+pub(crate) use self::sybil_defence::SybilDefence;
+use crate::config::MAX_SEEDS;
+use crate::routing::referrers::Referrers;
 use crate::{Address, Contact, Distance, Duration, Key, NetworkKind, NodeId};
 
 /// The parameters of a lookup.
@@ -651,9 +653,6 @@ pub(crate) const MIN_LATE_PEERS: usize = 4;
 /// honest peers name fewer such peers. Further peers take places, so made-up ids cannot prolong it.
 const MAX_SKIPPED: usize = 96;
 
-/// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.
-pub(crate) const MAX_PATHS: usize = 8;
-
 /// Shortlist entries per result. With five, malicious peers that return made-up ids next to the
 /// target push honest candidates out: where they are 30 % of the nodes, 2.6 % of the lookups miss
 /// their target, and none with ten (`kad-sim run adversaries --small`).
@@ -661,7 +660,7 @@ const SHORTLIST_PER_RESULT: usize = 10;
 
 /// The minimum capacity of the shortlist, so that with a small k all seeds of a bootstrap fit, most
 /// of them dead.
-const MIN_SHORTLIST: usize = crate::driver::input::MAX_SEEDS;
+const MIN_SHORTLIST: usize = MAX_SEEDS;
 
 #[cfg(test)]
 mod tests;

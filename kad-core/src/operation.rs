@@ -25,22 +25,20 @@
 //! the same *slot* (key, kind and subkey), and compares the local clock with the clocks of peers,
 //! because versions and timestamps are derived from it.
 
-pub(crate) mod draft;
-pub(crate) mod error;
 mod get;
 mod put;
-pub(crate) mod retention;
 mod version_cache;
 
-pub use self::draft::{DEFAULT_TTL, Draft, PutOptions, Writer};
-pub use self::error::{PutError, PutErrorKind};
 pub(crate) use self::get::{Get, Search};
-pub(crate) use self::put::{Put, Write};
-pub use self::retention::Retention;
+pub(crate) use self::put::Put;
 pub(crate) use self::version_cache::VersionCache;
 use crate::clocks::Clocks;
+pub use crate::interface::draft::{DEFAULT_TTL, Draft, PutOptions, Writer};
+use crate::interface::outcome;
+pub use crate::interface::put_error::{PutError, PutErrorKind};
+pub use crate::interface::retention::Retention;
 use crate::limits::write_limits::WriteLimits;
-use crate::query::outcome;
+use crate::replication::Write;
 use crate::{Config, Duration, Now, QueryError, StoreOp, StoreReply};
 
 /// The outcome of advancing an operation: the next action to perform, or the final result.

@@ -16,16 +16,16 @@
 //! |---|---|
 //! | `message.rs` | PING, FIND_NODE, FIND_VALUE, STORE and the other messages |
 //! | `call.rs` | requests that an application defines |
-//! | `network.rs` | the parameters on which all nodes of a network agree |
+//! | `summary.rs` | the fingerprints by which two holders compare their stores |
 //! | `serialization.rs`, `serde_bytes.rs` | the feature `serde` |
 
 pub(crate) mod call;
 pub(crate) mod message;
-pub(crate) mod network;
 #[cfg(feature = "serde")]
 pub(crate) mod serde_bytes;
 #[cfg(feature = "serde")]
 pub(crate) mod serialization;
+pub(crate) mod summary;
 
 pub use self::call::{Call, CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
 pub use self::message::{

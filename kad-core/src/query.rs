@@ -1,26 +1,23 @@
 //! Queries: the operations that a node runs, such as a bootstrap, a read or a write.
 //!
-//! A running [`Query`] has a lookup, its requests, and a task that decides what to do next.
+//! A running [`Query`] has a lookup, its requests, and a task that decides what to do next
+//! (`task.rs`). The tasks that write and repair records are in `replication/`.
 //!
 //! | file | content |
 //! |---|---|
 //! | `bootstrap.rs`, `find_node.rs` | joining a network; finding the closest nodes |
-//! | `find_value.rs`, `store.rs` | reading; writing |
+//! | `find_value.rs` | reading |
 //! | `call.rs`, `single.rs` | a request of the application along a lookup; one request to one contact |
-//! | `task.rs` | the interface that each of these tasks implements |
 //! | `requests.rs`, `transfer_times.rs`, `upload.rs` | requests in flight and their timeouts; slow peers in bulk transfers |
-//! | `outcome.rs`, `listing.rs`, `trace.rs` | the results |
+//! | `listing.rs`, `trace.rs` | a list that may be incomplete; the requests of a lookup |
 
 mod bootstrap;
 mod call;
 mod find_node;
 mod find_value;
 pub(crate) mod listing;
-pub mod outcome;
 pub(crate) mod requests;
 mod single;
-mod store;
-pub(crate) mod task;
 mod trace;
 mod transfer_times;
 mod upload;
@@ -32,19 +29,19 @@ pub(crate) use self::call::CallTask;
 pub(crate) use self::find_node::FindNode;
 pub(crate) use self::find_value::{FindValueTask, ReadPolicy};
 pub(crate) use self::single::SingleRequest;
-pub(crate) use self::store::{StoreReason, StoreTask};
 use self::trace::Trace;
 use self::transfer_times::TransferTimes;
 pub(crate) use self::upload::Upload;
-use crate::driver::config::{QUERY_TIMEOUT, RequestTimeouts};
-use crate::lookup::{Lookup, Referrers};
+use crate::config::{QUERY_TIMEOUT, RequestTimeouts};
+use crate::interface::outcome::QueryStats;
+use crate::lookup::Lookup;
 use crate::protocol::message::{MAX_CLOSER, MAX_RECORD_BYTES, Response};
-use crate::query::outcome::QueryStats;
 use crate::query::requests::{OFFER_TIMEOUT, PendingRequest};
-use crate::query::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::quorum::{Reason, Vote, Voters};
-use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish};
+use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish, StoreReason, StoreTask};
+use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
+use crate::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Duration, Event, Instant, NodeId, QueryError, QueryId, StoreReply};
 
 /// How often a bulk transfer checks for slow peers.

@@ -19,7 +19,6 @@ mod kind;
 mod layout;
 mod postdated;
 mod precedence;
-pub(crate) mod store;
 mod types;
 mod versions;
 
@@ -43,10 +42,8 @@ pub use self::versions::{
     reissue, sign_again,
 };
 use crate::crypto::{self, Domain, Keypair};
+pub use crate::network::MAX_VALUE;
 use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
-
-/// The largest immutable value in bytes, 256 KiB. `docs/reference/performance.md` gives the reason.
-pub const MAX_VALUE: usize = 256 * 1024;
 
 /// The largest value of a signed record or of a key-value pair in bytes, 64 KiB. Its writer sends
 /// each version to each holder.

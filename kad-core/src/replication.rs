@@ -6,12 +6,12 @@
 //!
 //! | mechanism | when | files |
 //! |---|---|---|
-//! | publish | the application stores records | `query/store.rs` for one; `publish.rs` and `placement.rs` for many |
+//! | publish | the application stores records | `store.rs` for one; `publish.rs` and `placement.rs` for many |
 //! | offer | an immutable value is large: holders fetch it from each other | `replicas.rs` sends, `offer.rs` receives |
 //! | republish | a record of this node is due | `publish.rs`, with all records of the region that are due soon |
 //! | fetch | first half of a repair: this node fetches the records that it should hold | `repair.rs` chooses the peers, `anti_entropy.rs` transfers |
 //! | census | second half of a repair: this node sends missing replicas of its records; also when it leaves | `census.rs` |
-//! | read repair | a read finds holders of an older version | `query/find_value.rs`, `query/store.rs` |
+//! | read repair | a read finds holders of an older version | `query/find_value.rs`, `store.rs` |
 //!
 //! A record that this node keeps republishing is *leased*. Each lease has a *due time*, which is
 //! kept in the store so that the schedule survives a restart. A periodic *scan* reads the due
@@ -19,18 +19,18 @@
 //! the holders of nearly all its keys. `Replication` holds the timers for this work, and
 //! `kademlia/replication.rs` starts the queries.
 //!
-//! `holders.rs` defines the replica set of a key, `storing_nodes.rs` lists the nodes of a cluster,
-//! and `summary.rs` has the fingerprints by which two holders compare their stores.
+//! [`sort_holders`] defines the replica set of a key, `storing_nodes.rs` lists the nodes of a
+//! cluster, and [`summary`] explains how two holders compare their stores.
 
 mod anti_entropy;
 mod census;
 mod forwarding;
-pub(crate) mod holders;
 mod offer;
 mod placement;
 mod publish;
 mod repair;
 pub(crate) mod replicas;
+mod store;
 pub(crate) mod storing_nodes;
 pub mod summary;
 
@@ -40,17 +40,18 @@ use alloc::collections::BTreeSet;
 pub(crate) use self::anti_entropy::AntiEntropy;
 pub(crate) use self::census::{Census, CensusGoal, CensusPolicy};
 pub(crate) use self::forwarding::ForwardingCredit;
-pub use self::holders::sort_holders;
 pub(crate) use self::offer::{IncomingOffer, OfferedValue};
 pub(crate) use self::placement::PlacementPolicy;
 pub(crate) use self::publish::{BulkWrite, Publish, Republish};
 pub(crate) use self::repair::Planner;
+pub(crate) use self::store::{StoreReason, StoreTask, Write};
 pub use self::storing_nodes::{MAX_STORING_NODES, StoringNode};
-use crate::driver::input::UnreadValue;
+use crate::interface::input::UnreadValue;
 use crate::protocol::message::MAX_RECORD_BYTES;
-use crate::query::task::NextRepublish;
 use crate::record::{REPUBLISHED_TTL, Slot};
 use crate::rng::Rng;
+pub use crate::routing::holders::sort_holders;
+use crate::task::NextRepublish;
 use crate::{Config, Duration, Instant, NetworkKind, Now, UnixTime};
 
 /// Limit on the bytes in flight while a region is republished. It lets one full STORE be sent while

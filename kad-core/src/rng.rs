@@ -1,7 +1,7 @@
 //! A small deterministic generator for jitter and refresh targets. Nothing that must be secret
 //! comes from here.
 
-use crate::replication::summary::Prefix;
+use crate::id::prefix::Prefix;
 use crate::{Distance, Duration, Key};
 
 /// SplitMix64 (Steele, Lea and Flood 2014): 64 bits of state, full period, good enough for jitter.
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn refresh_targets_fall_into_the_bucket_that_was_asked_for() {
         let mut rng = Rng::new(7);
-        for index in 0..crate::routing::id::ID_BITS {
+        for index in 0..crate::id::ID_BITS {
             assert_eq!(rng.distance_in_bucket(index).leading_zeros(), index);
         }
     }

@@ -1,22 +1,22 @@
-//! Routing: ids, the XOR distance, and the routing table of k-buckets.
+//! Routing: the routing table of k-buckets, and which nodes are responsible for a key.
 //!
 //! # Source files
 //!
 //! | file | content |
 //! |---|---|
-//! | `id.rs`, `contact.rs` | node ids, keys and their distance; peers with their addresses |
 //! | `table.rs` | the k-buckets, and which contacts enter them |
 //! | `maintenance.rs` | when buckets are refreshed and idle contacts are pinged |
-//! | `peers.rs` | which peers are alive, unresponsive or down |
-//! | `density.rs` | the estimate of the network size, and the Sybil defence that builds on it |
+//! | `peers.rs`, `referrers.rs` | which peers are alive, unresponsive or down; which peers have named an address |
+//! | `holders.rs` | the order in which nodes hold the records of a key |
+//! | `density.rs` | the estimate of the network size |
 
-pub(crate) mod contact;
 pub(crate) mod density;
-pub(crate) mod id;
+pub(crate) mod holders;
 pub(crate) mod maintenance;
 pub(crate) mod peers;
+pub(crate) mod referrers;
 pub mod table;
 
-pub use self::contact::{MAX_HOSTS, Subnets};
 pub use self::density::NetworkSize;
-pub use self::id::{ID_BITS, ID_BYTES};
+pub use crate::contact::{MAX_HOSTS, Subnets};
+pub use crate::id::{ID_BITS, ID_BYTES};

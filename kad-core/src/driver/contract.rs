@@ -8,9 +8,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use core::fmt::{self, Write as _};
 
-use crate::driver::config::{MAX_REPUBLISHED_REGIONS, QUERY_TIMEOUT};
+use crate::config::{MAX_REPUBLISHED_REGIONS, QUERY_TIMEOUT};
+use crate::interface::outcome::Finished;
 use crate::protocol::message::{MAX_CLOSER, Request};
-use crate::query::outcome::Finished;
 use crate::{
     Address, Command, Config, Contact, Event, Input, Instant, Kademlia, NodeId, Now, Outbox,
     Output, QueryId, ReplyId, RequestId, StoreId, StoreOp, StoreReply,

@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 
 use super::Config;
 use crate::protocol::message::{Found, Rejection, Request, Response};
+use crate::protocol::summary::{Difference, LISTED};
 use crate::record::MARK_BYTES;
-use crate::replication::summary::{Difference, LISTED};
 use crate::wire::EncodeAddress;
 use crate::{Contact, Key, Subkey, UnixTime};
 

@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 use super::Config;
 use super::fit::subkey_of;
 use crate::protocol::message::{FindValue, Found, MAX_RECORDS, Request, Response, Want};
+use crate::protocol::summary::LISTED;
 use crate::record::MARK_BYTES;
-use crate::replication::summary::LISTED;
 use crate::wire::HEADER_BYTES;
 use crate::{Kind, Subkey, UnixTime};
 
@@ -304,7 +304,7 @@ mod tests {
         let ttl = Duration::from_secs(60);
         let version = crate::record::next_version(None, b"salt", Some(&[0; 800]), ttl, rules, NOW);
         let record = Record::signed(&Keypair::from_secret(&[1; 32]), &version, rules, NOW).unwrap();
-        let read = crate::query::task::record_query(record.key(), Kind::Signed);
+        let read = crate::task::record_query(record.key(), Kind::Signed);
         let closer = vec![Contact::new(crate::NodeId::default(), 1_u32); 20];
         let whole = Response::Values {
             coverage: Coverage::Full,
@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn a_holder_cannot_prolong_a_read_with_empty_pages() {
         let config = Config::builder("test").build().unwrap();
-        let read = crate::query::task::record_query(Key::default(), Kind::Provider);
+        let read = crate::task::record_query(Key::default(), Kind::Provider);
         let mut pages = Pages::<u32>::new(Request::FindValue(read), &config, NOW);
         let last = (1..=u8::MAX).find(|&number| {
             let (page, _) = pages.next_page().unwrap();

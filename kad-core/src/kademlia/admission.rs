@@ -29,17 +29,18 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::store::{Deferred, PendingStore, PendingStoreOp, Purpose, refuse_outside_cluster};
 use super::voters::Records;
-use crate::driver::output::Origin;
+use crate::interface::output::Origin;
 use crate::limits::quotas::is_within_quota;
 use crate::limits::source::Source;
 use crate::protocol::message::{
     MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry,
 };
+use crate::protocol::summary::{Fingerprint, MAX_COMPARED, Segment, is_shared_set};
 use crate::query::Task;
 use crate::record::{ReplicaClass, Slot};
-use crate::replication::summary::{Fingerprint, MAX_COMPARED, Segment, is_shared_set};
-use crate::replication::{IncomingOffer, OfferedValue, holders};
+use crate::replication::{IncomingOffer, OfferedValue};
 use crate::routing::density::NetworkSize;
+use crate::routing::holders;
 use crate::{
     Address, Contact, Instant, Key, Kind, NetworkKind, Now, ReplyId, StoreOp, StoreReply, UnixTime,
     Verdict,
@@ -246,7 +247,7 @@ impl<A: Address> Kademlia<A> {
     ///
     /// - Even at the lower bound of the network size (`size`), more than 8 k nodes are expected to
     ///   be closer. Nothing is therefore refused in a smaller network, or without a size estimate.
-    ///   A writer that defends a key against Sybil nodes (`routing/density/sybil_defence.rs`) is
+    ///   A writer that defends a key against Sybil nodes (`lookup/sybil_defence.rs`) is
     ///   only refused if its own estimate is as low as an eighth of `size`.
     /// - This node knows k live storing contacts that are closer. In an open network, they must be
     ///   in k different wide subnets (IPv4 /16, IPv6 /32). This keeps holders accepting records

@@ -10,11 +10,11 @@ use alloc::vec::Vec;
 use core::mem;
 
 use super::Kademlia;
-use crate::driver::input::MAX_BULK;
-use crate::operation::{Action, Draft, PutError, PutOptions, Reply, Write, Writer};
-use crate::query::outcome::{Finished, QueryStats, StoredMany, Written, WrittenMany};
-use crate::replication::BulkWrite;
+use crate::interface::input::MAX_BULK;
+use crate::interface::outcome::{Finished, QueryStats, StoredMany, Written, WrittenMany};
+use crate::operation::{Action, Draft, PutError, PutOptions, Reply, Writer};
 use crate::replication::replicas::Payload;
+use crate::replication::{BulkWrite, Write};
 use crate::{Address, Event, Instant, QueryId};
 
 /// The maximum number of concurrent single queries in a batch.

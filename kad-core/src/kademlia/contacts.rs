@@ -7,12 +7,12 @@
 //! either direction.
 
 use super::Kademlia;
-use crate::lookup::Referrers;
 use crate::protocol::message::Request;
 use crate::query::requests::{PendingRequest, RequestEnd};
-use crate::replication::holders;
+use crate::routing::holders;
 use crate::routing::maintenance::is_questionable;
 use crate::routing::peers::Liveness;
+use crate::routing::referrers::Referrers;
 use crate::routing::table::{InsertResult, RemoveResult, ReplaceReason};
 use crate::{Address, Contact, Duration, Event, Instant, NetworkKind, NodeId};
 

@@ -16,8 +16,8 @@ use alloc::vec::Vec;
 use core::num::NonZeroU64;
 
 use super::Kademlia;
-use crate::lookup::Referrers;
-use crate::routing::contact::{HOST, NARROW, Subnets, Width};
+use crate::contact::{HOST, NARROW, Subnets, Width};
+use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
 use crate::{Address, Contact};
 
@@ -196,8 +196,8 @@ mod tests {
     use core::net::SocketAddr;
 
     use super::*;
+    use crate::interface::outcome::Finished;
     use crate::protocol::message::{Request, Response};
-    use crate::query::outcome::Finished;
     use crate::{
         Command, Config, Duration, Event, Input, Instant, Key, NodeId, Now, Outbox, Output,
         QueryId, RequestId,
@@ -351,7 +351,7 @@ mod tests {
             self.0.subnets()
         }
 
-        fn all_subnets(&self) -> [Option<Subnets>; crate::routing::contact::MAX_HOSTS] {
+        fn all_subnets(&self) -> [Option<Subnets>; crate::contact::MAX_HOSTS] {
             [self.0.subnets(), self.1.subnets(), None, None]
         }
     }

@@ -3,10 +3,10 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
+use crate::id::prefix::Prefix;
 use crate::lookup::{Lookup, LookupConfig, Seed};
-use crate::replication::holders;
-use crate::replication::summary::Prefix;
 use crate::routing::density::Samples;
+use crate::routing::holders;
 use crate::routing::maintenance::first_sparse_bucket;
 use crate::slab::Handle;
 use crate::{Address, Contact, Distance, Key, NetworkKind};

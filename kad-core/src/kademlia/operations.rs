@@ -14,13 +14,13 @@ use super::batches::Batch;
 use super::store::Purpose;
 use super::timers::Timer;
 use super::voters::Records;
-use crate::driver::config::QUERY_TIMEOUT;
+use crate::config::QUERY_TIMEOUT;
+use crate::interface::outcome::{Finished, Found, QueryStats, Written};
 use crate::limits::write_limits::{WRITER_BURST, WriteLimits};
 use crate::operation::{
     Action, Context, Draft, Get, Put, PutError, PutOptions, Reply, Search, Step, VersionCache,
     Writer,
 };
-use crate::query::outcome::{Finished, Found, QueryStats, Written};
 use crate::record::Slot;
 use crate::{Address, Config, Duration, Event, Instant, Kind, QueryError, QueryId, Read};
 

@@ -8,8 +8,8 @@ use super::Kademlia;
 use crate::clocks::{Clocks, PINGS_AT_ONCE};
 use crate::query::{SingleRequest, Task};
 use crate::record::MAX_CLOCK_SKEW;
-use crate::replication::holders::{self, sort_holders};
 use crate::replication::storing_nodes::StoringNodes;
+use crate::routing::holders::{self, sort_holders};
 use crate::{Address, Contact, Event, Instant, NetworkKind, NodeId, UnixTime};
 
 /// Contacts with another kind of network that a node remembers; further contacts are ignored.

@@ -11,27 +11,26 @@ use super::dial_limits::Dial;
 use super::repair::REPAIR_TIMEOUT;
 use super::store::Purpose;
 use super::timers::Timer;
-use crate::driver::config::QUERY_TIMEOUT;
-use crate::driver::input::{MAX_BULK, MAX_SEEDS};
-use crate::driver::output::Origin;
-use crate::lookup::{Lookup, Seed};
-use crate::operation::{Search, Write};
+use crate::config::{MAX_SEEDS, QUERY_TIMEOUT};
+use crate::interface::input::MAX_BULK;
+use crate::interface::outcome::{Finished, QueryStats};
+use crate::interface::output::Origin;
+use crate::lookup::{Lookup, Seed, SybilDefence};
+use crate::operation::Search;
 use crate::protocol::call::Call;
 use crate::protocol::message::{FindValue, Request, Want};
-use crate::query::outcome::{Finished, QueryStats};
 use crate::query::requests::{OFFER_TIMEOUT, RequestEnd, RequestState};
-use crate::query::task::{QueryAction, record_query};
 use crate::query::{
-    Bootstrap, CallTask, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, StoreReason,
-    StoreTask, Task,
+    Bootstrap, CallTask, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, Task,
 };
 use crate::replication::replicas::Payload;
 use crate::replication::{
-    AntiEntropy, BulkWrite, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish,
+    AntiEntropy, BulkWrite, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish, StoreReason,
+    StoreTask, Write,
 };
-use crate::routing::density::SybilDefence;
 use crate::routing::maintenance::first_sparse_bucket;
 use crate::slab::Handle;
+use crate::task::{QueryAction, record_query};
 use crate::{
     Address, Command, Contact, Duration, Event, Key, NetworkKind, QueryError, QueryId, Read,
     StoreOp, Subkey,

@@ -14,12 +14,13 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use super::store::Purpose;
 use super::voters::Records;
-use crate::driver::output::Origin;
+use crate::interface::outcome::{Repaired, ReplicaCensus};
+use crate::interface::output::Origin;
 use crate::limits::source::Source;
 use crate::protocol::message::{MAX_RECORDS, StoreEntry};
-use crate::query::outcome::{Repaired, ReplicaCensus};
 use crate::query::{Query, Task};
-use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner, holders};
+use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner};
+use crate::routing::holders;
 use crate::{Address, Duration, Event, NetworkKind, Stats, StoreOp, StoreReply};
 
 /// Time limit for each phase of a repair in an open network, unless this node is leaving. A fetch

@@ -9,20 +9,20 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::Purpose;
-use crate::driver::config::MAX_REPUBLISHED_REGIONS;
-use crate::driver::input::{DueRecord, Leased};
-use crate::driver::output::Due;
-use crate::driver::output::Origin;
+use crate::config::MAX_REPUBLISHED_REGIONS;
+use crate::id::prefix::Prefix;
+use crate::interface::input::{DueRecord, Leased};
+use crate::interface::output::{Due, Origin};
 use crate::lookup::Lookup;
 use crate::protocol::message::{MAX_RECORDS, StoreEntry};
-use crate::query::task::{NextRepublish, record_query};
-use crate::query::{FindValueTask, StoreReason, StoreTask, Task};
+use crate::query::{FindValueTask, Task};
 use crate::record::Slot;
-use crate::replication::summary::Prefix;
 use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
-    URGENT_TTL, holders, max_due_time,
+    StoreReason, StoreTask, URGENT_TTL, max_due_time,
 };
+use crate::routing::holders;
+use crate::task::{NextRepublish, record_query};
 use crate::{Address, Duration, Event, Key, Read, Record, StoreOp, UnixTime};
 
 /// Expired records removed at a time; if there are more, the next batch follows immediately.

@@ -4,16 +4,17 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::timers::Timer;
-use crate::lookup::{Lookup, Referrers};
+use crate::interface::outcome::RequestOutcome;
+use crate::lookup::Lookup;
 use crate::protocol::message::{Failure, Found, Rejection, Request, Response};
-use crate::query::outcome::RequestOutcome;
+use crate::protocol::summary::Difference;
 use crate::query::requests::{
     Direction, PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator,
 };
-use crate::query::task::InvalidResponse;
 use crate::query::{Query, Task};
-use crate::replication::summary::Difference;
+use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
+use crate::task::InvalidResponse;
 use crate::{Address, Contact, Duration, Event, Output, QueryError, RequestId, Verdict};
 
 /// The size of the first record in a response to FIND_VALUE.

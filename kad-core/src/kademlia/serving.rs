@@ -11,9 +11,9 @@ use crate::protocol::message::{
     Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response, Space,
     Want,
 };
-use crate::query::task::record_query;
-use crate::replication::summary::Segment;
+use crate::protocol::summary::Segment;
 use crate::routing::table::Entry;
+use crate::task::record_query;
 use crate::{
     Address, Contact, Duration, Event, Key, Kind, NetworkKind, Output, ReplyId, StoreOp, StoreReply,
 };

@@ -19,7 +19,7 @@ use crate::limits::source::Source;
 use crate::lookup::{CHECK_INTERVAL, Delays, Lookup, MIN_LATE_PEERS, SlowSubnets};
 use crate::query::Query;
 use crate::query::requests::{Deadlines, PendingRequest, RequestEnd, RequestState};
-use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
+use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Instant, NetworkKind};
 

@@ -16,11 +16,12 @@ use core::fmt;
 use tracing::{Span, debug, debug_span, field};
 
 use super::Kademlia;
+use crate::interface::outcome::QueryStats;
 use crate::operation::PutErrorKind;
-use crate::query::outcome::QueryStats;
 use crate::query::requests::RequestEnd;
-use crate::query::{Query, StoreReason, Task};
+use crate::query::{Query, Task};
 use crate::quorum::{Reason, Summary};
+use crate::replication::StoreReason;
 use crate::slab::Handle;
 use crate::{Address, Command, Contact, Event, NodeId, QueryId, RequestId};
 

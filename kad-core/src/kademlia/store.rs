@@ -6,8 +6,8 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::driver::config::QUERY_TIMEOUT;
-use crate::driver::output::Origin;
+use crate::config::QUERY_TIMEOUT;
+use crate::interface::output::Origin;
 use crate::limits::source::Source;
 use crate::operation::Reply;
 use crate::protocol::message::{FindValue, StoreEntry};

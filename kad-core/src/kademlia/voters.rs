@@ -7,13 +7,13 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::driver::input::MAX_SEEDS;
-use crate::lookup::Referrers;
+use crate::config::MAX_SEEDS;
 use crate::protocol::message::{Coverage, Request};
 use crate::query::requests::RequestEnd;
 use crate::query::{Query, Task};
 use crate::quorum::{Reason, Vote, Voters, majority};
-use crate::replication::holders;
+use crate::routing::holders;
+use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
 use crate::{Address, Contact, Key, Kind, NetworkKind, NodeId};
 

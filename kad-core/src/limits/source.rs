@@ -2,8 +2,8 @@
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use crate::contact::Subnets;
 use crate::limits::access::Subnet;
-use crate::routing::contact::Subnets;
 use crate::{Address, Contact, NodeId};
 
 /// Marks a sender without wider subnets: that of a node id or of a private address.

@@ -8,12 +8,13 @@
 //! nodes are dead, or the network has shrunk. Otherwise the new result is checked in the same way.
 //!
 //! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that
-//! are as dense near the target as the honest ones: `routing/density/sybil_defence.rs` does.
+//! are as dense near the target as the honest ones: `lookup/sybil_defence.rs` does.
 
 use alloc::vec::Vec;
 
 use super::shortlist::State;
-use super::{Lookup, MAX_PATHS, PathState, Seed};
+use super::{Lookup, PathState, Seed};
+use crate::config::MAX_PATHS;
 use crate::{Address, Distance};
 
 /// What a lookup needs to check its result with further paths.

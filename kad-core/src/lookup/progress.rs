@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use super::shortlist::{Candidate, State};
 use super::{Lookup, MIN_LATE_PEERS};
-use crate::replication::holders;
-use crate::replication::summary::Prefix;
+use crate::id::prefix::Prefix;
+use crate::routing::holders;
 use crate::{Address, Contact, Distance, NetworkKind, NodeId};
 
 impl<A: Address> Lookup<A> {

@@ -1,9 +1,9 @@
-//! The candidates of a lookup, in the order of holders (`replication/holders.rs`).
+//! The candidates of a lookup, in the order of holders (`routing/holders.rs`).
 
 use alloc::vec::Vec;
 
 use super::{Referrers, SlowSubnets};
-use crate::replication::holders;
+use crate::routing::holders;
 use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId};
 
 /// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely

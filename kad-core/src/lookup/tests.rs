@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::shortlist::MAX_ADDRESSES;
 use super::*;
+use crate::config::MAX_PATHS;
 
 const LOCAL: NodeId = NodeId::from_limbs([u64::MAX; 4]);
 const TARGET: Key = Key::from_limbs([0; 4]);

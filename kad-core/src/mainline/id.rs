@@ -3,8 +3,8 @@
 use core::fmt;
 use core::net::IpAddr;
 
-use crate::routing::contact::Subnets;
-use crate::routing::id::ID_BYTES;
+use crate::contact::Subnets;
+use crate::id::ID_BYTES;
 use crate::{Key, NodeId};
 
 /// The id of a node, an info hash, or the target of an item.

@@ -9,9 +9,9 @@ use alloc::boxed::Box;
 
 use super::{Action, Context, Reply, Step};
 use crate::clocks::Agreement;
-use crate::driver::input::Approval;
-use crate::driver::output::Check;
-use crate::query::outcome::Found;
+use crate::interface::input::Approval;
+use crate::interface::outcome::Found;
+use crate::interface::output::Check;
 use crate::quorum::Reason;
 use crate::record::Slot;
 use crate::{Key, Kind, NetworkKind, QueryError, Read, Record, StoreOp, StoreReply, UnixTime};

@@ -5,7 +5,7 @@
 //! 1. `check_clock` makes sure that peers would accept the record's timestamps.
 //! 2. `begin` applies the rate limit, and `read` fetches the current version if it is needed.
 //! 3. `sign` builds the record, and `check` asks the driver to approve it.
-//! 4. `send` writes the record to the holders (`query/store.rs`).
+//! 4. `send` writes the record to the holders (`replication/store.rs`).
 //! 5. `on_sent` examines their verdicts. If they report a newer version, `verify` reads it.
 //! 6. `judge` decides between success, failure and a retry with a higher version (`outbid`).
 //! 7. `finish` ends the lease if this node should no longer republish the record.
@@ -36,15 +36,16 @@ use super::{
     Search, Step, Writer,
 };
 use crate::clocks::Agreement;
-use crate::driver::input::Approval;
-use crate::driver::output::Check;
+use crate::interface::input::Approval;
+use crate::interface::outcome::{Found, Stored, Written};
+use crate::interface::output::Check;
 use crate::limits::source::Source;
-use crate::query::outcome::{Found, Stored, Written};
 use crate::quorum::{Reason, Shortfall, Wait, majority};
 use crate::record::{
     CLOCK_TOLERANCE, MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, Slot, is_republishable,
     next_version_number, precedence,
 };
+use crate::replication::Write;
 use crate::{
     Address, Duration, Instant, Kind, NetworkKind, Now, QueryError, Read, Record, RecordError,
     StoreOp, StoreReply, UnixTime, Verdict,
@@ -59,25 +60,6 @@ const MIN_TTL: Duration = Duration::from_secs(1);
 /// The delay before a retry, when holders have refused a version because of their rate limit or
 /// because it is too far ahead of their clocks.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// A request to send one version of a record to its holders.
-#[derive(Debug)]
-pub(crate) struct Write {
-    pub(crate) record: Record,
-    pub(crate) expected: Option<u64>,
-    pub(crate) republish: bool,
-    pub(crate) wait: Wait,
-    /// The caller's explicit quorum. Separate from `wait`, because [`Wait::All`] carries no number.
-    pub(crate) quorum: Option<usize>,
-    /// Whether the record is a key-value pair whose predecessor was not read.
-    pub(crate) is_blind: bool,
-    /// Whether the writer verifies reports of a newer version by reading it. If so, the query can
-    /// return once acknowledgements and reports together reach the write quorum, even if there is
-    /// only one report.
-    pub(crate) verifies_conflicts: bool,
-    /// [`PutOptions::client`].
-    pub(crate) client: Option<Source>,
-}
 
 /// A running put.
 #[derive(Debug)]

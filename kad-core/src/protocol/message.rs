@@ -4,8 +4,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::protocol::call::{Call, CallAnswer};
+use crate::protocol::summary::{Difference, Fingerprint, Segment};
 use crate::record::{Kind, RawRecord, Record, RecordError, Rules, Verdict};
-use crate::replication::summary::{Difference, Fingerprint, Segment};
 use crate::{Contact, Key, NetworkKind, NodeId, Subkey, UnixTime};
 
 /// Most contacts in a response. k is at most this.

@@ -9,9 +9,9 @@ mod verify;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 pub use self::verify::InvalidMessage;
+use crate::id::prefix::Prefix;
 use crate::protocol::serde_bytes::{Hex, HexBuf, array};
 use crate::record::RawRecord;
-use crate::replication::summary::Prefix;
 use crate::{Key, NodeId, PublicKey, Record, RecordTypeId, Subkey, UnixTime};
 
 macro_rules! as_array {

@@ -7,10 +7,10 @@
 //! In an open network, the first lookup begins in the order of holders. By distance alone, the ids of
 //! one subnet could be all of its results, and this node would take that subnet for the network.
 
+use crate::interface::outcome;
 use crate::lookup::{Lookup, Step};
-use crate::query::outcome;
-use crate::query::task::{QueryAction, QueryEnd, QueryTask};
 use crate::routing::table::RoutingTable;
+use crate::task::{QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Event};
 
 #[derive(Debug, Default)]

@@ -1,10 +1,10 @@
 //! A lookup that sends a request of the application to each node on its way.
 
+use crate::interface::outcome;
 use crate::lookup::{Lookup, Step};
 use crate::protocol::call::{Call, CallAnswer};
 use crate::protocol::message::{Request, Response};
-use crate::query::outcome;
-use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Event};
 
 #[derive(Debug)]

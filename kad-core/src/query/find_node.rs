@@ -3,13 +3,13 @@
 use alloc::vec::Vec;
 
 use super::trace::Trace;
+use crate::interface::outcome;
 use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{Request, Response};
-use crate::query::outcome;
-use crate::query::task::{
+use crate::record::{Record, precedence};
+use crate::task::{
     InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask, record_query,
 };
-use crate::record::{Record, precedence};
 use crate::{Address, Contact, Event, Instant, Key, Kind, StoreOp, StoreReply};
 
 /// A lookup of contacts. The default is that of a bucket refresh.

@@ -9,16 +9,13 @@ use alloc::vec::Vec;
 
 use self::digests::{Answer, Digests};
 use self::versions::{HolderSet, Versions};
+use crate::interface::outcome::{self, Holder};
 use crate::limits::source::Source;
-use crate::lookup::{Lookup, Step};
+use crate::lookup::{Lookup, Step, SybilDefence};
 use crate::protocol::message::{Coverage, FindValue, Found, MAX_RECORDS, Request, Response, Want};
-use crate::query::outcome::{self, Holder};
-use crate::query::task::{
-    InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask,
-};
 use crate::quorum::{Voters, read_quorum};
-use crate::replication::holders;
-use crate::routing::density::SybilDefence;
+use crate::routing::holders;
+use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Event, Kind, NetworkKind, NodeId, QueryError, QueryId, Read, Record, StoreOp,
     StoreReply, Subkey,

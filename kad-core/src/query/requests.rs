@@ -9,9 +9,9 @@ use alloc::vec::Vec;
 pub(crate) use self::timeouts::{Deadlines, TimeoutEstimator};
 use crate::limits::quotas::is_within_quota;
 use crate::limits::source::Source;
-use crate::lookup::Referrers;
 use crate::protocol::message::{Failure, Request, Response};
-use crate::replication::summary::is_shared_set;
+use crate::protocol::summary::is_shared_set;
+use crate::routing::referrers::Referrers;
 use crate::slab::{Handle, Slab};
 use crate::{Address, Contact, Duration, Instant, NodeId, QueryError};
 

@@ -2,10 +2,10 @@
 
 use alloc::vec::Vec;
 
+use crate::interface::outcome;
 use crate::lookup::Lookup;
 use crate::protocol::message::{MAX_CLOSER, Request, Response};
-use crate::query::outcome;
-use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Event, NodeId};
 
 /// A request that no other peer can answer.

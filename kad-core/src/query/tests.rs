@@ -7,13 +7,13 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::driver::output::Outcome;
-use crate::lookup::{LookupConfig, Seed};
+use crate::interface::outcome;
+use crate::interface::output::Outcome;
+use crate::lookup::{LookupConfig, Seed, SybilDefence};
 use crate::protocol::message::{Coverage, FindValue, Found, Request, Want};
-use crate::query::outcome;
 use crate::replication::PlacementPolicy;
 use crate::rng::Rng;
-use crate::routing::density::{NetworkSize, SybilDefence};
+use crate::routing::density::NetworkSize;
 use crate::{
     Distance, Key, Kind, NetworkId, Parameters, Read, Record, Rules, StoreOp, UnixTime, Verdict,
 };

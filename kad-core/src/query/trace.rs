@@ -3,9 +3,9 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use crate::interface::outcome::{MAX_TRACED_REQUESTS, RequestOutcome, TracedRequest};
 use crate::lookup::Lookup;
 use crate::protocol::message::MAX_CLOSER;
-use crate::query::outcome::{MAX_TRACED_REQUESTS, RequestOutcome, TracedRequest};
 use crate::query::requests::PendingRequest;
 use crate::{Address, Contact, Instant, NodeId};
 

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use super::{Cause, Reason, ReplicaCount, Shortfall, majority, read_quorum, write_quorum};
 use crate::limits::source::Source;
-use crate::replication::holders::{self, MIN_VOTING_SUBNETS};
+use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
 use crate::{Address, Contact, Distance, Key, Kind, NetworkKind, NodeId, Verdict};
 
 /// The maximum number of peers that a query remembers, well above the number of lookup candidates.

@@ -22,7 +22,7 @@ use super::{
     signed_key,
 };
 use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
-use crate::routing::id::ID_BYTES;
+use crate::id::ID_BYTES;
 use crate::{Key, NodeId, Subkey, UnixTime};
 
 /// The longest salt in bytes.

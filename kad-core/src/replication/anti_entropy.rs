@@ -25,15 +25,14 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::mem;
 
+use crate::id::prefix::{PARTS, Prefix};
+use crate::interface::outcome::Synchronized;
 use crate::limits::source::Source;
 use crate::lookup::Lookup;
 use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS, Request, Response, StoreEntry};
-use crate::query::outcome::Synchronized;
-use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
+use crate::protocol::summary::{Difference, Fingerprint, MAX_COMPARED, Segment, find_record};
 use crate::record::MAX_RECORD;
-use crate::replication::summary::{
-    Difference, Fingerprint, MAX_COMPARED, PARTS, Prefix, Segment, find_record,
-};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Duration, Event, Instant, NetworkKind, NodeId, Record, StoreOp, StoreReply,
     Verdict,

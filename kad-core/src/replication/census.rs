@@ -12,7 +12,7 @@
 //!        └── next region                                              └─────┴─► few: count each, STORE what is missing
 //! ```
 //!
-//! As with a put, a record belongs on the first nodes in holder order (`holders.rs`) that hold it
+//! As with a put, a record belongs on the first nodes in holder order (`routing/holders.rs`) that hold it
 //! or would accept it. The census therefore covers the cases in which no node would fetch the
 //! record itself: a holder is full and the next node has to step in, this node is leaving, or the
 //! last replica is on a node that is not responsible for it.
@@ -28,19 +28,20 @@ use alloc::vec::Vec;
 use core::mem;
 
 use self::part::{Listing, Peer, Tally};
+use crate::id::prefix::Prefix;
+use crate::interface::outcome::ReplicaCensus;
 use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{Request, Response};
-use crate::query::outcome::ReplicaCensus;
-use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
+use crate::protocol::summary::{Difference, Fingerprint, LISTED, Segment};
 use crate::record::{MAX_RECORD, ReplicaClass, Slot};
-use crate::replication::holders;
-use crate::replication::summary::{Difference, Fingerprint, LISTED, Prefix, Segment};
 use crate::rng::Rng;
+use crate::routing::holders;
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Event, NetworkKind, NodeId, QueryError, StoreOp, StoreReply};
 
 /// The maximum number of segments in one COMPARE. The response has space to list the marks of 32
 /// segments.
-const MAX_BATCH: usize = crate::replication::summary::MAX_MARKS / LISTED;
+const MAX_BATCH: usize = crate::protocol::summary::MAX_MARKS / LISTED;
 
 /// The number of regions sampled when counting the replicas of leased records. Leases are spread
 /// over the whole key space, and each region costs about 120 requests.

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use crate::limits::source::Source;
 use crate::lookup::Lookup;
 use crate::protocol::message::{Found, MAX_RECORD_BYTES, Request, Response, StoreEntry, Want};
-use crate::query::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
+use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryTask, record_query};
 use crate::{
     Address, Contact, Key, Kind, NodeId, Record, ReplyId, StoreOp, StoreReply, UnixTime, Verdict,
 };

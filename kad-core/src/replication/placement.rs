@@ -1,7 +1,7 @@
 //! Placement: which nodes of a region store which records, in as few STOREs as possible.
 //!
 //! Keys with a common prefix have mostly the same holders, so one lookup serves many records. Each
-//! record is assigned to the first nodes in its holder order (`holders.rs`). Each node has a queue
+//! record is assigned to the first nodes in its holder order (`routing/holders.rs`). Each node has a queue
 //! of assigned records, which it is sent in batches, one request at a time. If a node fails or
 //! refuses a record, the record is assigned to the next node in the order.
 //!
@@ -10,13 +10,13 @@
 use alloc::vec::Vec;
 
 use super::replicas::{Next, Payload, Replicas};
-use crate::driver::input::UnreadValue;
-use crate::lookup::{Lookup, MIN_LATE_PEERS};
+use crate::id::prefix::Prefix;
+use crate::interface::input::UnreadValue;
+use crate::lookup::{Lookup, MIN_LATE_PEERS, SybilDefence};
 use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS, Request};
 use crate::record::ReplicaClass;
-use crate::replication::holders;
-use crate::replication::summary::Prefix;
-use crate::routing::density::{NetworkSize, SybilDefence};
+use crate::routing::density::NetworkSize;
+use crate::routing::holders;
 use crate::{Address, Contact, Key, NetworkKind, NodeId, Verdict};
 
 /// Limit on the bytes that one OFFER asks a node to fetch. They take two seconds at 1 Mbit/s.

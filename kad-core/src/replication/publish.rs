@@ -25,18 +25,18 @@ use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
 use super::replicas::{Payload, needs_lease_first};
-use crate::driver::input::{DueRecord, Leased, UnreadValue};
-use crate::driver::output::Due;
+use crate::id::prefix::Prefix;
+use crate::interface::input::{DueRecord, Leased, UnreadValue};
+use crate::interface::outcome::{self, Placement};
+use crate::interface::output::Due;
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{MAX_RECORDS, Response};
-use crate::query::outcome::{self, Placement};
-use crate::query::task::{
-    InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
-};
 use crate::quorum::{Voters, Wait};
 use crate::record::Slot;
-use crate::replication::summary::Prefix;
+use crate::task::{
+    InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
+};
 use crate::{
     Address, Contact, Duration, Event, Key, Kind, NetworkKind, NodeId, Record, StoreOp, StoreReply,
     UnixTime,
@@ -58,7 +58,7 @@ const MAX_PAGE_BYTES: usize = 1 << 20;
 /// is then looked up again, because new nodes may have joined.
 const MAX_PAGES: usize = 16;
 
-/// The options that all records of a bulk write share; see [`Write`](crate::operation::Write).
+/// The options that all records of a bulk write share; see [`Write`](super::Write).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BulkWrite {
     pub(crate) republish: bool,

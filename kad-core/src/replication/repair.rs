@@ -21,10 +21,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::anti_entropy::{AntiEntropy, Assignment};
+use crate::id::prefix::Prefix;
+use crate::protocol::summary::Segment;
 use crate::record::ReplicaClass;
-use crate::replication::holders::{self, sort_holders};
-use crate::replication::summary::{Prefix, Segment};
 use crate::rng::Rng;
+use crate::routing::holders::{self, sort_holders};
 use crate::routing::table::{ClosestScratch, RoutingTable};
 use crate::{Address, Contact, Key, NetworkKind, NodeId};
 

@@ -19,14 +19,14 @@
 use alloc::vec::Vec;
 
 use super::PlacementPolicy;
-use super::holders::{self, MIN_VOTING_SUBNETS};
-use crate::driver::input::{Leased, UnreadValue};
+use crate::interface::input::{Leased, UnreadValue};
+use crate::interface::outcome;
 use crate::lookup::Lookup;
 use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered, StoreEntry};
-use crate::query::outcome;
-use crate::query::task::NextRepublish;
 use crate::quorum::{Reason, Tally, Vote, Voters, write_quorum};
 use crate::record::{MAX_RECORD, ReplicaClass, Slot};
+use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
+use crate::task::NextRepublish;
 use crate::{
     Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, UnixTime, Verdict,
 };

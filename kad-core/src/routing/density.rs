@@ -6,16 +6,14 @@
 //! k contacts closest to this node. It is current, but Sybil nodes can distort it. [`Density`]
 //! combines them for each decision that depends on the size of the network.
 //!
-//! Results that are implausibly *dense* are a Sybil cluster (`sybil_defence.rs`). Results that are
-//! implausibly *sparse* make a lookup open further paths (`lookup/paths.rs`).
+//! Results that are implausibly *dense* are a Sybil cluster (`lookup/sybil_defence.rs`). Results that
+//! are implausibly *sparse* make a lookup open further paths (`lookup/paths.rs`).
 
 mod network_size;
-mod sybil_defence;
 
 pub use self::network_size::NetworkSize;
 pub(crate) use self::network_size::Samples;
-pub(crate) use self::sybil_defence::SybilDefence;
-use crate::replication::summary::{MAX_PREFIX_BITS, Prefix};
+use crate::id::prefix::{MAX_PREFIX_BITS, Prefix};
 use crate::routing::table::{ClosestScratch, RoutingTable};
 use crate::{Address, Config, Distance, Key};
 

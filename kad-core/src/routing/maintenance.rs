@@ -10,8 +10,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use self::filling::Filling;
+use crate::id::ID_BITS;
 use crate::rng::Rng;
-use crate::routing::id::ID_BITS;
 use crate::routing::table::{Entry, RoutingTable};
 use crate::{Address, Config, Contact, Duration, Instant, NodeId};
 

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::lookup::Referrers;
+use crate::routing::referrers::Referrers;
 use crate::{Address, Contact, Instant, NodeId};
 
 /// Most peers in a cache: enough for half of the contacts of a large table to be unresponsive, and

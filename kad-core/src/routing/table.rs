@@ -18,7 +18,6 @@
 
 mod buckets;
 mod closest;
-mod config;
 mod entry;
 mod gap_filling;
 mod neighbourhood;
@@ -31,11 +30,11 @@ use alloc::boxed::Box;
 
 use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;
-pub use self::config::{SubnetLimits, TableConfig};
 pub use self::entry::Entry;
 use self::entry::{FAILURES_MASK, TableEntry};
-use crate::routing::contact::Subnets;
-use crate::routing::id::ID_BITS;
+pub use crate::config::table::{SubnetLimits, TableConfig};
+use crate::contact::Subnets;
+use crate::id::ID_BITS;
 use crate::{Address, Contact, Distance, Duration, Instant, NodeId};
 
 /// The contacts of a node.

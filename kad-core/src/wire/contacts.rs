@@ -9,8 +9,8 @@ use core::sync::atomic::Ordering;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{Codec, DecodeError, EncodeAddress, EncodeError, Scope, address};
+use crate::id::ID_BYTES;
 use crate::protocol::message::MAX_CLOSER;
-use crate::routing::id::ID_BYTES;
 use crate::{Contact, NodeId};
 
 /// Smallest size of an encoded contact: an id, and an address of one byte.

@@ -3,11 +3,11 @@
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{DecodeError, EncodeError, calls, kind, summaries};
+use crate::id::ID_BYTES;
 use crate::protocol::message::{
     FindValue, MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Request, StoreEntry, Want,
 };
-use crate::replication::summary::MAX_COMPARED;
-use crate::routing::id::ID_BYTES;
+use crate::protocol::summary::MAX_COMPARED;
 use crate::{Duration, Key, Kind, NodeId, Subkey, UnixTime};
 
 const WANT_RECORD: u8 = 0;

@@ -5,13 +5,13 @@ use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{
     DecodeError, EncodeAddress, EncodeError, Scope, address, calls, contacts, kind, summaries,
 };
+use crate::id::ID_BYTES;
 use crate::protocol::Coverage;
 use crate::protocol::message::{
     FindValue, Found, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response, Space, Want,
 };
+use crate::protocol::summary::is_same_record;
 use crate::record::RawRecord;
-use crate::replication::summary::is_same_record;
-use crate::routing::id::ID_BYTES;
 use crate::{Kind, NetworkKind, Record, RecordError, Subkey, UnixTime, Verdict};
 
 const FOUND_RECORD: u8 = 0;

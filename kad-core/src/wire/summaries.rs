@@ -15,11 +15,11 @@ use alloc::vec::Vec;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{DecodeError, EncodeError};
-use crate::record::{MARK_BYTES, ReplicaClass};
-use crate::replication::summary::{
-    Difference, Fingerprint, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS, Prefix,
-    Segment,
+use crate::id::prefix::{MAX_PREFIX_BITS, PARTS, Prefix};
+use crate::protocol::summary::{
+    Difference, Fingerprint, MAX_COMPARED, MAX_LISTED, MAX_MARKS, Segment,
 };
+use crate::record::{MARK_BYTES, ReplicaClass};
 
 const SAME: u8 = 0;
 const IN_PARTS: u8 = 1;

@@ -5,9 +5,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::*;
-use crate::driver::output::Outcome;
+use crate::interface::outcome::{self, QueryStats};
+use crate::interface::output::Outcome;
 use crate::protocol::message::{Coverage, Found, Request, Response};
-use crate::query::outcome::{self, QueryStats};
 use crate::quorum::Wait;
 use crate::{
     Command, Config, Duration, Event, Input, Instant, Key, Keypair, Kind, NetworkId, NodeId, Now,
@@ -400,7 +400,7 @@ fn requests_queued_on_the_local_uplink_are_not_hedged_or_timed_out() {
     let mut harness = Harness::new();
     let before = harness.machine.stats();
     // Ten times as long as a query may take without progress.
-    let takes = 10 * crate::driver::config::QUERY_TIMEOUT / K as u32;
+    let takes = 10 * crate::config::QUERY_TIMEOUT / K as u32;
     harness.uplink = Some(takes.min(Duration::from_secs(29)));
     for _ in 0..3 {
         let (mut holders, _) = harness.put(b"one");

@@ -8,8 +8,8 @@ use crate::protocol::message::{
     Coverage, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES,
     MAX_RECORDS, Request, Response, StoreEntry, parse_software_version,
 };
+use crate::protocol::summary::{Difference, MAX_COMPARED, MAX_LISTED, MAX_MARKS};
 use crate::record::RawRecord;
-use crate::replication::summary::{Difference, MAX_COMPARED, MAX_LISTED, MAX_MARKS};
 use crate::{Record, Rules, UnixTime};
 
 /// A deserialized message exceeds a limit of the protocol. Answer such a request with

@@ -14,7 +14,7 @@ use super::{FindValueTask, peer_id};
 use crate::lookup::Lookup;
 use crate::protocol::message::Coverage;
 use crate::quorum::{Reason, Shortfall, Tally, Vote, majority, read_quorum};
-use crate::replication::holders;
+use crate::routing::holders;
 use crate::{Address, Kind, NetworkKind, NodeId, Read};
 
 /// Requests that a read sends beyond its quorum, so that slow and dead holders rarely delay it.

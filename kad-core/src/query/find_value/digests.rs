@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
 use crate::protocol::message::{Coverage, Found, MAX_RECORD_BYTES, Want};
-use crate::query::task::InvalidResponse;
+use crate::task::InvalidResponse;
 use crate::{Address, Contact, NodeId, Record, Subkey};
 
 /// The most bytes of records that are kept for comparison. Further records are fetched from each

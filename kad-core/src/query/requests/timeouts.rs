@@ -2,7 +2,7 @@
 
 use super::percentile::Percentile;
 use super::{OFFER_TIMEOUT, RequestKind};
-use crate::driver::config::RequestTimeouts;
+use crate::config::RequestTimeouts;
 use crate::record::MAX_VALUE;
 use crate::routing::table::Entry;
 use crate::{Address, Duration, Instant};

@@ -3,7 +3,7 @@
 use alloc::vec;
 
 use super::*;
-use crate::replication::summary::Prefix;
+use crate::id::prefix::Prefix;
 use crate::{NetworkId, Parameters, Rules, UnixTime};
 
 const LEFT: Contact<u32> = Contact::new(NodeId::from_limbs([1, 0, 0, 0]), 1);
@@ -226,7 +226,7 @@ fn peers_that_report_differences_but_send_no_records_are_replaced() {
             }
         }
         for (id, parts) in asked {
-            let differences = [different; crate::replication::summary::PARTS];
+            let differences = [different; crate::id::prefix::PARTS];
             task.on_compared(id, vec![Difference::Parts(differences.into()); parts]);
         }
     }

@@ -10,13 +10,13 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::{CensusGoal, CensusPolicy};
+use crate::interface::outcome::ReplicaCensus;
 use crate::protocol::message::{Request, StoreEntry};
-use crate::query::outcome::ReplicaCensus;
-use crate::query::task::QueryAction;
+use crate::protocol::summary::{Difference, Position, Segment, covers, is_same_record};
 use crate::quorum::majority;
 use crate::record::{ReplicaClass, Slot};
-use crate::replication::holders;
-use crate::replication::summary::{Difference, Position, Segment, covers, is_same_record};
+use crate::routing::holders;
+use crate::task::QueryAction;
 use crate::{
     Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, StoreOp, Verdict,
 };

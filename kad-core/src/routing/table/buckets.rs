@@ -5,7 +5,7 @@ use core::ops::Range;
 
 use super::entry::TableEntry;
 use crate::NodeId;
-use crate::routing::id::ID_BITS;
+use crate::id::ID_BITS;
 
 /// The non-empty buckets among 0 to 255, one after another in one array.
 ///

@@ -85,7 +85,7 @@ impl<A: Address> RoutingTable<A> {
 /// `count` bits of a distance, beginning with bit `from`; zeros beyond the last.
 fn bits(distance: Distance, from: u32, count: u32) -> usize {
     (from..from + count).fold(0, |bits, index| {
-        bits << 1 | usize::from(index < crate::routing::id::ID_BITS && distance.bit(index))
+        bits << 1 | usize::from(index < crate::id::ID_BITS && distance.bit(index))
     })
 }
 

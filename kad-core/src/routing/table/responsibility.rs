@@ -7,16 +7,16 @@
 //! closer even with all of the others, this node is responsible for the whole prefix. If k are
 //! certainly closer, it is responsible for no part of it. Else the prefix is halved.
 //!
-//! In an open network replicas are spread across subnets (`replication/holders.rs`), so only
+//! In an open network replicas are spread across subnets (`routing/holders.rs`), so only
 //! the first few nodes of a subnet count.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::{RoutingTable, TableEntry};
-use crate::replication::holders;
-use crate::replication::summary::{MAX_PREFIX_BITS, Prefix};
-use crate::routing::contact::{NARROW, WIDE};
+use crate::contact::{NARROW, WIDE};
+use crate::id::prefix::{MAX_PREFIX_BITS, Prefix};
+use crate::routing::holders;
 use crate::{Address, NetworkKind};
 
 /// The most prefixes that describe the responsibility of a node. Among a million nodes there are

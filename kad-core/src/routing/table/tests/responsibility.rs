@@ -73,7 +73,7 @@ fn responsibilities_cover_the_own_id_and_in_a_small_network_all_keys() {
     let (few, ..) = table(1, 19, 20);
     assert_eq!(
         few.responsibilities(20, crate::NetworkKind::Open),
-        [crate::replication::summary::Prefix::ALL]
+        [crate::id::prefix::Prefix::ALL]
     );
     let (many, ..) = table(2, 20_000, 20);
     let found = many.responsibilities(20, crate::NetworkKind::Open);

@@ -32,7 +32,7 @@ pub enum Retention {
 
 impl Retention {
     /// A lease on a node that republishes its records at least once in each `interval`.
-    pub(super) fn lease(kind: Kind, ttl: Duration, max_ttl: Duration, interval: Duration) -> Self {
+    pub(crate) fn lease(kind: Kind, ttl: Duration, max_ttl: Duration, interval: Duration) -> Self {
         // `reissue` limits a republished pair to half of the maximum TTL.
         let ttl = match kind {
             Kind::KeyValue => ttl.min(max_ttl / 2),

@@ -19,7 +19,7 @@
 //! A cluster that is wide enough to look like chance leaves honest nodes among the k closest. One
 //! that fills the whole radius takes several times the nodes that the network has there.
 
-use crate::lookup::Lookup;
+use super::Lookup;
 use crate::rng::Rng;
 use crate::routing::density::NetworkSize;
 use crate::{Address, Distance, Key, NodeId};

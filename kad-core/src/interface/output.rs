@@ -3,13 +3,14 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use crate::id::prefix::Prefix;
+use crate::interface::outcome::{self, Finished};
+use crate::interface::put_error::PutError;
 use crate::limits::source::Source;
-use crate::operation::error::PutError;
 use crate::protocol::call::CallAnswer;
 use crate::protocol::message::{FindValue, Request, Response, StoreEntry};
-use crate::query::outcome::{self, Finished};
+use crate::protocol::summary::{Fingerprint, Segment};
 use crate::record::{Record, Slot};
-use crate::replication::summary::{Fingerprint, Prefix, Segment};
 use crate::{
     Contact, Instant, Key, NodeId, QueryError, QueryId, ReplyId, RequestId, StoreId, UnixTime,
 };

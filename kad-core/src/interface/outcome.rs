@@ -4,8 +4,8 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::operation::error::PutError;
-use crate::operation::retention::Retention;
+use crate::interface::put_error::PutError;
+use crate::interface::retention::Retention;
 use crate::protocol::message::Failure;
 use crate::quorum::{ReplicaCount, Shortfall};
 use crate::record::{Record, Verdict};

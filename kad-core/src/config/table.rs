@@ -29,7 +29,7 @@ pub struct TableConfig {
 }
 
 /// Limits for contacts of one subnet. Further contacts are
-/// [surplus contacts](super::RoutingTable::surplus). Addresses outside of global scope are never
+/// [surplus contacts](crate::routing::table::RoutingTable::surplus). Addresses outside of global scope are never
 /// limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubnetLimits {
@@ -85,7 +85,7 @@ impl TableConfig {
     }
 
     /// The number of contacts of a bucket that faster ones may not replace.
-    pub(super) fn min_protected(&self) -> usize {
+    pub(crate) fn min_protected(&self) -> usize {
         let size = self.bucket_size;
         size - size.saturating_mul(self.proximity_share.min(100).into()) / 100
     }

@@ -1,9 +1,9 @@
 //! The query that writes one record. It looks up the nodes closest to the key, and stores the
-//! record on the first k that accept it, in the order defined by `replication/holders.rs`.
+//! record on the first k that accept it, in the order defined by `routing/holders.rs`.
 //!
 //! If the closest nodes look like a Sybil cluster, the record is also stored on the other nodes
 //! within the *result radius*, the distance in which the k closest nodes are expected
-//! (`routing/density/sybil_defence.rs`).
+//! (`lookup/sybil_defence.rs`).
 //!
 //! The lookup sends FIND_NODE while it approaches the key, and switches to STORE once it is near. A
 //! STORE response also lists closer contacts, so most holders cost one request instead of two. If
@@ -15,20 +15,38 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::PlacementPolicy;
+use super::replicas::{Next, Payload, Replicas, needs_lease_first};
+use crate::interface::outcome::Stored;
 use crate::limits::source::Source;
-use crate::lookup::{Lookup, MIN_LATE_PEERS, Step};
-use crate::operation::Write;
+use crate::lookup::{Lookup, MIN_LATE_PEERS, Step, SybilDefence};
 use crate::protocol::message::{Request, Response, StoreEntry};
-use crate::query::outcome::Stored;
-use crate::query::task::{
-    InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
-};
 use crate::quorum::{Reason, Vote, Voters, Wait, majority};
 use crate::record::{Kind, Record, Slot};
-use crate::replication::replicas::{Next, Payload, Replicas, needs_lease_first};
-use crate::replication::{PlacementPolicy, holders};
-use crate::routing::density::SybilDefence;
+use crate::routing::holders;
+use crate::task::{
+    InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
+};
 use crate::{Address, Contact, Event, Key, NetworkKind, NodeId, StoreReply, Verdict};
+
+/// A request to send one version of a record to its holders.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) record: Record,
+    pub(crate) expected: Option<u64>,
+    pub(crate) republish: bool,
+    pub(crate) wait: Wait,
+    /// The caller's explicit quorum. Separate from `wait`, because [`Wait::All`] carries no number.
+    pub(crate) quorum: Option<usize>,
+    /// Whether the record is a key-value pair whose predecessor was not read.
+    pub(crate) is_blind: bool,
+    /// Whether the writer verifies reports of a newer version by reading it. If so, the query can
+    /// return once acknowledgements and reports together reach the write quorum, even if there is
+    /// only one report.
+    pub(crate) verifies_conflicts: bool,
+    /// [`PutOptions::client`](crate::operation::PutOptions::client).
+    pub(crate) client: Option<Source>,
+}
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
@@ -132,11 +150,11 @@ impl<A: Address> StoreTask<A> {
         self.replicas.is_offered
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.record.as_bytes().len()
     }
 
-    pub(super) fn avoid_source(&mut self, subnet: u64) {
+    pub(crate) fn avoid_source(&mut self, subnet: u64) {
         self.replicas.avoid_source(subnet);
     }
 
@@ -180,7 +198,7 @@ impl<A: Address> StoreTask<A> {
     /// Whether the result can be reported, because enough of the k closest nodes hold the record or
     /// a newer version. While a Sybil cluster is suspected, the application has to wait until the
     /// whole result radius is covered.
-    pub(super) fn is_decided(&mut self, lookup: &Lookup<A>) -> bool {
+    pub(crate) fn is_decided(&mut self, lookup: &Lookup<A>) -> bool {
         if self.wait == Wait::All {
             return false;
         }
@@ -221,14 +239,14 @@ impl<A: Address> StoreTask<A> {
         self.is_contested
     }
 
-    pub(super) const fn is_swap(&self) -> bool {
+    pub(crate) const fn is_swap(&self) -> bool {
         self.expected.is_some()
     }
 
     /// Whether the write has been acknowledged by a majority of the replication factor and, if the
     /// caller set `quorum`, by at least that many nodes. Assumes that an outstanding local write
     /// succeeds.
-    pub(super) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
+    pub(crate) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
         let tally = self
             .replicas
             .tally(&self.voters, Some(lookup), true, |_| true);
@@ -244,7 +262,7 @@ impl<A: Address> StoreTask<A> {
     }
 
     #[cfg(feature = "tracing")]
-    pub(super) fn summarize(&self, lookup: &Lookup<A>, has_ended: bool) -> crate::quorum::Summary {
+    pub(crate) fn summarize(&self, lookup: &Lookup<A>, has_ended: bool) -> crate::quorum::Summary {
         let tally = self
             .replicas
             .tally(&self.voters, Some(lookup), has_ended, |_| true);

@@ -103,7 +103,7 @@ impl Draft {
     ///
     /// `version` is used unless the draft specifies a version. A key-value pair is readable for
     /// `ttl`, but its holders keep it at least until `outlives`.
-    pub(super) fn sign(
+    pub(crate) fn sign(
         &self,
         previous: Option<&Record>,
         version: u64,
@@ -172,7 +172,7 @@ impl From<Record> for Draft {
 #[must_use]
 pub struct PutOptions {
     /// The TTL, from 1 s to the maximum of the network. By default a key-value pair
-    /// [stays](super::Retention) until it is overwritten, and other records last for
+    /// [stays](crate::operation::Retention) until it is overwritten, and other records last for
     /// [`DEFAULT_TTL`]. A deletion ignores this option.
     pub ttl: Option<Duration>,
     /// Whether this node takes a *lease*: it keeps a replica, and stores the record again before it

@@ -12,7 +12,7 @@ pub(crate) struct Referrers([Option<NonZeroU64>; 3]);
 
 impl Referrers {
     /// A peer at this address, which the transport has proven.
-    pub(super) fn peer<A: Address>(at: &A) -> Self {
+    pub(crate) fn peer<A: Address>(at: &A) -> Self {
         let subnet = at
             .subnets()
             .and_then(|subnets| NonZeroU64::new(subnets.narrow));
@@ -20,7 +20,7 @@ impl Referrers {
     }
 
     /// Adds peers that returned the same address.
-    pub(super) fn add(&mut self, others: Self) {
+    pub(crate) fn add(&mut self, others: Self) {
         if self.is_empty() || others.is_empty() {
             *self = Self::default();
             return;

@@ -6,15 +6,14 @@
 
 use alloc::vec::Vec;
 
-use crate::driver::input::DueRecord;
+use crate::id::prefix::Prefix;
+use crate::interface::input::DueRecord;
+use crate::interface::outcome::{Finished, QueryStats};
 use crate::limits::source::Source;
-use crate::lookup::Lookup;
+use crate::lookup::{Lookup, SybilDefence};
 use crate::protocol::call::CallAnswer;
 use crate::protocol::message::{FindValue, Found, Request, Response, StoreEntry, Want};
-use crate::query::outcome::{Finished, QueryStats};
 use crate::quorum::Voters;
-use crate::replication::summary::Prefix;
-use crate::routing::density::SybilDefence;
 use crate::{
     Address, Contact, Duration, Event, Key, Kind, NodeId, QueryError, QueryId, Record, StoreOp,
     StoreReply, UnixTime, Verdict,

@@ -22,7 +22,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::routing::contact::{NARROW, WIDE, Width};
+use crate::contact::{NARROW, WIDE, Width};
 use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId};
 
 /// The minimum number of subnets at which quorums count subnets instead of nodes. With four

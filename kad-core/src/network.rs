@@ -4,6 +4,45 @@ use core::fmt;
 
 use crate::{Duration, Key, crypto};
 
+/// The largest immutable value in bytes, 256 KiB. `docs/reference/performance.md` gives the reason.
+pub const MAX_VALUE: usize = 256 * 1024;
+
+/// The kind of network. It says who runs the peers, which decides how far a node trusts them with
+/// space and replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum NetworkKind {
+    /// A fixed set of trusted machines. A peer may use the whole store, and addresses do not affect
+    /// placement. A machine that does not answer still counts as a holder, so a write fails unless
+    /// more than half of the machines acknowledge it. Only a cluster keeps key-value pairs
+    /// [permanently](crate::operation::Retention::Permanent).
+    Cluster,
+    /// Trusted nodes that come and go. This is like [`Cluster`](Self::Cluster), but only nodes that
+    /// answer count as holders.
+    Private,
+    /// An open network. Peers are strangers: space and replicas are shared out by subnet.
+    #[default]
+    Open,
+}
+
+impl NetworkKind {
+    /// Whether peers are trusted with space and replicas, whatever their addresses.
+    #[must_use]
+    pub const fn is_trusted(self) -> bool {
+        matches!(self, Self::Cluster | Self::Private)
+    }
+}
+
+impl fmt::Display for NetworkKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Cluster => "cluster",
+            Self::Private => "private",
+            Self::Open => "open",
+        })
+    }
+}
+
 /// The parameters on which all nodes of a network agree. Nodes with different ones belong to
 /// different networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,7 +53,7 @@ pub struct Parameters {
     /// The maximum TTL of a record, `expiry - issued`. Default 7 days.
     pub max_ttl: Duration,
     /// The largest value in bytes. Default 256 KiB; never more than
-    /// [`MAX_VALUE`](crate::record::MAX_VALUE).
+    /// [`MAX_VALUE`](MAX_VALUE).
     pub max_value: u32,
 }
 
@@ -46,7 +85,7 @@ impl Default for Parameters {
         Self {
             k: 20,
             max_ttl: Duration::from_secs(7 * 24 * 3600),
-            max_value: crate::record::MAX_VALUE as u32,
+            max_value: MAX_VALUE as u32,
         }
     }
 }

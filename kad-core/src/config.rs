@@ -1,47 +1,13 @@
 //! The settings of the core, with units, defaults and their sources.
 
+pub(crate) mod table;
+
 use alloc::vec;
 use alloc::vec::Vec;
 
+use self::table::TableConfig;
 use crate::record::ReplicaClass;
-use crate::routing::table::TableConfig;
-use crate::{Duration, Parameters};
-
-/// The kind of network. It says who runs the peers, which decides how far a node trusts them with
-/// space and replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub enum NetworkKind {
-    /// A fixed set of trusted machines. A peer may use the whole store, and addresses do not affect
-    /// placement. A machine that does not answer still counts as a holder, so a write fails unless
-    /// more than half of the machines acknowledge it. Only a cluster keeps key-value pairs
-    /// [permanently](crate::operation::Retention::Permanent).
-    Cluster,
-    /// Trusted nodes that come and go. This is like [`Cluster`](Self::Cluster), but only nodes that
-    /// answer count as holders.
-    Private,
-    /// An open network. Peers are strangers: space and replicas are shared out by subnet.
-    #[default]
-    Open,
-}
-
-impl NetworkKind {
-    /// Whether peers are trusted with space and replicas, whatever their addresses.
-    #[must_use]
-    pub const fn is_trusted(self) -> bool {
-        matches!(self, Self::Cluster | Self::Private)
-    }
-}
-
-impl core::fmt::Display for NetworkKind {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str(match self {
-            Self::Cluster => "cluster",
-            Self::Private => "private",
-            Self::Open => "open",
-        })
-    }
-}
+use crate::{Duration, NetworkKind, Parameters};
 
 /// The configuration of a node: [`Config::for_network`] has the defaults. Any number of nodes can
 /// share one `Arc<Config>`.
@@ -136,6 +102,12 @@ pub struct Tuning {
 /// progress. An operation waits this long for the join, and for each reply of the store.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The most disjoint paths of a lookup: d = 8 is the largest number that S/Kademlia measured.
+pub(crate) const MAX_PATHS: usize = 8;
+
+/// Most contacts that one [`Command::Bootstrap`](crate::Command::Bootstrap) starts from.
+pub const MAX_SEEDS: usize = 64;
+
 /// Regions of the key space in which a node republishes its leased records concurrently.
 pub const MAX_REPUBLISHED_REGIONS: usize = 4;
 
@@ -166,7 +138,7 @@ impl Config {
             republish_interval: 24 * hour,
             max_queries: 256,
             tuning: Tuning {
-                max_paths: crate::lookup::MAX_PATHS,
+                max_paths: MAX_PATHS,
                 sybil_defence: true,
                 timeouts: RequestTimeouts::default(),
                 failed_peer_timeout: Duration::from_secs(120),

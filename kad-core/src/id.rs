@@ -3,10 +3,12 @@
 //! All four have 256 bits, in four `u64` limbs with the most significant one first, so that they
 //! compare as big-endian numbers and an XOR takes four instructions.
 
+pub(crate) mod prefix;
+
 use core::fmt;
 use core::str::FromStr;
 
-use crate::crypto::{self, PublicKey};
+use crate::crypto::{self, Keypair, PublicKey};
 
 /// Bytes of an id, a key or a distance.
 pub const ID_BYTES: usize = 32;
@@ -223,6 +225,35 @@ impl Distance {
 impl From<NodeId> for Key {
     fn from(id: NodeId) -> Self {
         id.to_key()
+    }
+}
+
+impl Keypair {
+    /// The id of the node that has this key.
+    #[must_use]
+    pub fn node_id(&self) -> NodeId {
+        NodeId::from_public_key(&self.public())
+    }
+}
+
+/// All 64 hexadecimal digits.
+impl fmt::Display for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&Key::from_bytes(*self.as_bytes()), f)
+    }
+}
+
+impl fmt::Debug for PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&Key::from_bytes(*self.as_bytes()), f)
+    }
+}
+
+impl FromStr for PublicKey {
+    type Err = ParseIdError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(Self::from_bytes(text.parse::<Key>()?.to_bytes()))
     }
 }
 

@@ -5,11 +5,11 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::operation::draft::{Draft, PutOptions, Writer};
+use crate::interface::draft::{Draft, PutOptions, Writer};
 use crate::protocol::message::{Coverage, Failure, Found, Request, Response};
+use crate::protocol::summary::{Difference, Fingerprint};
 use crate::quorum::Wait;
 use crate::record::{Record, ReplicaClass, Verdict};
-use crate::replication::summary::{Difference, Fingerprint};
 use crate::{Contact, Duration, Key, Kind, NodeId, Subkey, UnixTime};
 
 /// Something that happened outside of the core.
@@ -141,7 +141,7 @@ pub enum Input<A> {
     },
     /// Sets the bootstrap nodes, without which this node is not [alone](crate::quorum).
     SetBootstrapNodes {
-        /// Their ids, at most [`MAX_SEEDS`]; `None` for a node that has never answered.
+        /// Their ids, at most [`MAX_SEEDS`](crate::driver::MAX_SEEDS); `None` for a node that has never answered.
         ids: Vec<Option<NodeId>>,
     },
     /// The application has received a version by other means than a read, such as a watch. Later
@@ -275,7 +275,7 @@ pub enum Command<A> {
     /// in [`Event::Bootstrapped`](crate::Event::Bootstrapped). The buckets are then filled in
     /// the background.
     Bootstrap {
-        /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are
+        /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`](crate::driver::MAX_SEEDS); the others are
         /// ignored.
         contacts: Vec<Contact<A>>,
     },
@@ -348,9 +348,6 @@ impl<A> Command<A> {
     }
 }
 
-/// Most contacts that one [`Command::Bootstrap`] starts from.
-pub const MAX_SEEDS: usize = 64;
-
 /// Most records of one [`Command::StoreMany`]. Small ones fit into two STOREs to each of about 40
 /// nodes.
 pub const MAX_BULK: usize = 256;
@@ -400,7 +397,7 @@ pub enum StoreReply {
     Space(u64),
     /// To [`StoreOp::List`](crate::StoreOp::List): ascending, with the marks as they are
     /// listed to peers.
-    Listed(Vec<crate::replication::summary::Position>),
+    Listed(Vec<crate::protocol::summary::Position>),
     /// To [`StoreOp::Due`](crate::StoreOp::Due): records that are due, verified after reading.
     Due(Vec<DueRecord>),
     /// To [`StoreOp::Expire`](crate::StoreOp::Expire): whether the limit was reached.
