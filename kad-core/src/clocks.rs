@@ -16,8 +16,9 @@
 
 use alloc::vec::Vec;
 
+use crate::network::NetworkPolicy;
 use crate::record::{CLOCK_TOLERANCE, MAX_CLOCK_SKEW};
-use crate::{Duration, Event, Instant, NetworkKind, NodeId, Now, UnixTime};
+use crate::{Duration, Event, Instant, NodeId, Now, UnixTime};
 
 /// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as
 /// that of the samples of the network size.
@@ -181,7 +182,7 @@ impl Clocks {
 
     /// The clock that is furthest ahead among this node and the latest [`PINGS_AT_ONCE`] readings.
     /// Strangers may lie, so in an open network their median stands for these readings.
-    pub(crate) fn latest(&self, now: Now, kind: NetworkKind) -> UnixTime {
+    pub(crate) fn latest(&self, now: Now, network: NetworkPolicy) -> UnixTime {
         let mut offsets = [0; PINGS_AT_ONCE];
         for (offset, reading) in offsets.iter_mut().zip(self.readings.iter().rev()) {
             *offset = reading.skew.saturating_sub(skew(now)) / 1000;
@@ -189,7 +190,7 @@ impl Clocks {
         let known = &mut offsets[..self.readings.len().min(PINGS_AT_ONCE)];
         known.sort_unstable();
 
-        let offset = if kind.is_trusted() {
+        let offset = if network.trusts_peers {
             known.last()
         } else {
             known.get(known.len() / 2)
@@ -198,8 +199,8 @@ impl Clocks {
     }
 
     /// Whether the [latest](Self::latest) clock signs records that this node refuses.
-    pub(crate) fn may_be_behind(&self, now: Now, kind: NetworkKind) -> bool {
-        self.latest(now, kind) > now.unix + MAX_CLOCK_SKEW
+    pub(crate) fn may_be_behind(&self, now: Now, network: NetworkPolicy) -> bool {
+        self.latest(now, network) > now.unix + MAX_CLOCK_SKEW
     }
 
     /// Whether the clock of a contact is known.
@@ -257,11 +258,11 @@ impl Clocks {
         &self,
         now: Now,
         contacts: usize,
-        kind: NetworkKind,
+        network: NetworkPolicy,
     ) -> Option<UnixTime> {
         let median = self.median(now);
         let is_confirmed = median.is_some_and(|offset| offset.unsigned_abs() <= WARNING_OFFSET)
-            && (!self.has_jumped || kind == NetworkKind::Cluster);
+            && (!self.has_jumped || network.counts_absent_nodes);
         if now.monotonic < self.trusted_from && !is_confirmed {
             return None;
         }
@@ -336,6 +337,7 @@ fn monotonic_millis(instant: Instant) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::NetworkKind;
 
     const UNIX: u64 = 1_800_000_000;
 
@@ -411,7 +413,9 @@ mod tests {
 
     #[test]
     fn expiry_uses_the_earlier_of_the_local_clock_and_the_clocks_of_contacts() {
-        let at = |clocks: &Clocks, ahead| clocks.earliest(now(3_600, ahead), 3, NetworkKind::Open);
+        let at = |clocks: &Clocks, ahead| {
+            clocks.earliest(now(3_600, ahead), 3, NetworkKind::Open.policy())
+        };
         let right = Some(now(3_600, 0).unix);
         // One that is years ahead, one that is right, and one that starts in the past.
         assert_eq!(at(&read([0]), 300_000_000), right);
@@ -420,13 +424,16 @@ mod tests {
         // Contacts without a reading may differ; without any there is only this node's clock.
         let unread = Clocks::new(Instant::ZERO);
         assert_eq!(at(&unread, 0), None);
-        assert_eq!(unread.earliest(now(3_600, 0), 0, NetworkKind::Open), right);
+        assert_eq!(
+            unread.earliest(now(3_600, 0), 0, NetworkKind::Open.policy()),
+            right
+        );
     }
 
     #[test]
     fn no_record_is_deleted_in_the_hour_after_a_start_unless_the_contacts_agree() {
         let may_delete = |clocks: &Clocks, secs, contacts| {
-            let earliest = clocks.earliest(now(secs, 0), contacts, NetworkKind::Open);
+            let earliest = clocks.earliest(now(secs, 0), contacts, NetworkKind::Open.policy());
             earliest.is_some()
         };
         for (clocks, contacts) in [(read([900; 7]), 7), (Clocks::new(Instant::ZERO), 0)] {
@@ -448,9 +455,9 @@ mod tests {
             now(5_001, 0).monotonic,
         );
         let at = |secs, kind| clocks.earliest(now(secs, 300_000_000), 3, kind);
-        assert_eq!(at(8_599, NetworkKind::Open), None);
-        assert!(at(8_600, NetworkKind::Open).is_some());
-        assert!(at(5_002, NetworkKind::Cluster).is_some());
+        assert_eq!(at(8_599, NetworkKind::Open.policy()), None);
+        assert!(at(8_600, NetworkKind::Open.policy()).is_some());
+        assert!(at(5_002, NetworkKind::Cluster.policy()).is_some());
     }
 
     #[test]
@@ -465,11 +472,11 @@ mod tests {
     #[test]
     fn one_round_of_pings_decides_whether_the_clock_may_be_behind() {
         let corrected = read([900; 20].into_iter().chain([0; PINGS_AT_ONCE]));
-        assert!(!corrected.may_be_behind(now(99, 0), NetworkKind::Open));
+        assert!(!corrected.may_be_behind(now(99, 0), NetworkKind::Open.policy()));
 
         let one_ahead = read([0, 900, 0]);
-        assert!(one_ahead.may_be_behind(now(9, 0), NetworkKind::Cluster));
-        assert!(!one_ahead.may_be_behind(now(9, 0), NetworkKind::Open));
+        assert!(one_ahead.may_be_behind(now(9, 0), NetworkKind::Cluster.policy()));
+        assert!(!one_ahead.may_be_behind(now(9, 0), NetworkKind::Open.policy()));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use self::table::TableConfig;
+use crate::network::NetworkPolicy;
 use crate::record::ReplicaClass;
 use crate::{Duration, NetworkKind, Parameters};
 
@@ -146,6 +147,10 @@ impl Config {
                 rewrite_interval: Duration::from_secs(1),
             },
         }
+    }
+
+    pub(crate) const fn policy(&self) -> NetworkPolicy {
+        self.network_kind.policy()
     }
 
     /// The number of nodes that hold a record of this class.

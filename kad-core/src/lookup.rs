@@ -44,8 +44,9 @@ pub(crate) use self::recent::RecentHolders;
 use self::shortlist::{Candidate, Hint, Shortlist, State};
 pub(crate) use self::sybil_defence::SybilDefence;
 use crate::config::MAX_SEEDS;
+use crate::network::FaultDomain;
 use crate::routing::referrers::Referrers;
-use crate::{Address, Contact, Distance, Duration, Key, NetworkKind, NodeId};
+use crate::{Address, Contact, Distance, Duration, Key, NodeId};
 
 /// The parameters of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,8 +82,8 @@ pub(crate) struct LookupConfig {
     pub(crate) eager: bool,
     /// The median response time. It weighs a hop against a faster contact.
     pub(crate) median_rtt: Duration,
-    /// Decides the order of holders; [`NetworkKind::Cluster`] ranks by distance alone.
-    pub(crate) order: NetworkKind,
+    /// Decides the order of holders: by distance alone, or spread across subnets.
+    pub(crate) fault_domain: FaultDomain,
     /// The number of first nodes in that order that may become results if others refuse a record.
     pub(crate) reach: usize,
     /// Whether only nodes that store records are results.
@@ -105,7 +106,7 @@ impl LookupConfig {
             is_sequential: false,
             eager: true,
             median_rtt: Duration::ZERO,
-            order: NetworkKind::Cluster,
+            fault_domain: FaultDomain::Node,
             reach: usize::MAX,
             wants_holders: false,
         }
@@ -184,7 +185,7 @@ impl<A: Address> Lookup<A> {
                 local,
                 target,
                 capacity.max(MIN_SHORTLIST),
-                config.order,
+                config.fault_domain,
                 config.reach,
             ),
             paths: alloc::vec![PathState::default()],
@@ -265,9 +266,9 @@ impl<A: Address> Lookup<A> {
     /// Continues until the closest nodes by distance alone have answered too. False if it already
     /// ranks by distance.
     pub(crate) fn rank_by_distance(&mut self) -> bool {
-        let is_changed = self.config.order == NetworkKind::Open;
+        let is_changed = self.config.fault_domain == FaultDomain::Subnet;
         if is_changed {
-            self.config.order = NetworkKind::Cluster;
+            self.config.fault_domain = FaultDomain::Node;
             self.shortlist.rank_by_distance();
         }
         is_changed
@@ -400,7 +401,7 @@ impl<A: Address> Lookup<A> {
         let Some((path, referrer_hint)) = self.end_request(from.id, State::Answered) else {
             return;
         };
-        if self.config.order == NetworkKind::Open
+        if self.config.fault_domain == FaultDomain::Subnet
             && let Some(candidate) = self.shortlist.get_mut(from.id)
         {
             candidate.set_verified(from.address.clone());
@@ -442,7 +443,7 @@ impl<A: Address> Lookup<A> {
     /// turn of its subnet, or the ids of one subnet could come first one after another, and
     /// fill the shortlist.
     pub(crate) fn on_rejection(&mut self, from: &Contact<A>) {
-        if self.config.order == NetworkKind::Open
+        if self.config.fault_domain == FaultDomain::Subnet
             && self.end_request(from.id, State::Refused).is_some()
             && let Some(candidate) = self.shortlist.get_mut(from.id)
         {

@@ -1,7 +1,10 @@
 //! The network that a node belongs to.
 
+mod policy;
+
 use core::fmt;
 
+pub(crate) use self::policy::{FaultDomain, NetworkPolicy};
 use crate::{Duration, Key, crypto};
 
 /// The largest immutable value in bytes, 256 KiB. `docs/reference/performance.md` gives the reason.
@@ -29,7 +32,7 @@ impl NetworkKind {
     /// Whether peers are trusted with space and replicas, whatever their addresses.
     #[must_use]
     pub const fn is_trusted(self) -> bool {
-        matches!(self, Self::Cluster | Self::Private)
+        self.policy().trusts_peers
     }
 }
 

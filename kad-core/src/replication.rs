@@ -47,12 +47,13 @@ pub(crate) use self::repair::Planner;
 pub(crate) use self::store::{StoreReason, StoreTask, Write};
 pub use self::storing_nodes::{MAX_STORING_NODES, StoringNode};
 use crate::interface::input::UnreadValue;
+use crate::network::NetworkPolicy;
 use crate::protocol::message::MAX_RECORD_BYTES;
 use crate::record::{REPUBLISHED_TTL, Slot};
 use crate::rng::Rng;
 pub use crate::routing::holders::sort_holders;
 use crate::task::NextRepublish;
-use crate::{Config, Duration, Instant, NetworkKind, Now, UnixTime};
+use crate::{Config, Duration, Instant, Now, UnixTime};
 
 /// Limit on the bytes in flight while a region is republished. It lets one full STORE be sent while
 /// another awaits its acknowledgement.
@@ -153,7 +154,7 @@ impl Replication {
             next_scan: now + rng.with_jitter(scan_interval(config)),
             next_repair: now + rng.with_jitter(config.repair_interval),
             next_census: now + rng.with_jitter(census_interval(config)),
-            next_heartbeat: first_heartbeat(config.network_kind, now),
+            next_heartbeat: first_heartbeat(config.policy(), now),
             early_scans: BTreeSet::new(),
             next_short_scan: Instant::MAX,
             short_scan_secs: 0,
@@ -249,8 +250,8 @@ impl Replication {
     }
 
     /// Starts or stops the heartbeat after the network kind has changed.
-    pub(crate) fn set_network_kind(&mut self, kind: NetworkKind, now: Instant) {
-        self.next_heartbeat = first_heartbeat(kind, now);
+    pub(crate) fn set_policy(&mut self, network: NetworkPolicy, now: Instant) {
+        self.next_heartbeat = first_heartbeat(network, now);
     }
 
     /// Whether the repair of a node in an open network includes a census.
@@ -307,10 +308,11 @@ impl Replication {
     }
 }
 
-fn first_heartbeat(kind: NetworkKind, now: Instant) -> Instant {
-    match kind {
-        NetworkKind::Cluster | NetworkKind::Private => now + HEARTBEAT_INTERVAL,
-        NetworkKind::Open => Instant::MAX,
+fn first_heartbeat(network: NetworkPolicy, now: Instant) -> Instant {
+    if network.lists_storing_nodes {
+        now + HEARTBEAT_INTERVAL
+    } else {
+        Instant::MAX
     }
 }
 

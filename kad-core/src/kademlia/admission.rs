@@ -42,8 +42,7 @@ use crate::replication::{IncomingOffer, OfferedValue};
 use crate::routing::density::NetworkSize;
 use crate::routing::holders;
 use crate::{
-    Address, Contact, Instant, Key, Kind, NetworkKind, Now, ReplyId, StoreOp, StoreReply, UnixTime,
-    Verdict,
+    Address, Contact, Instant, Key, Kind, Now, ReplyId, StoreOp, StoreReply, UnixTime, Verdict,
 };
 
 /// A node can be too far from a key only if more than this many times k nodes are expected to be
@@ -78,7 +77,7 @@ impl<A: Address> Kademlia<A> {
             Request::Offer { entries } => {
                 malformed_unless((1..=MAX_RECORDS).contains(&entries.len()))
             }
-            Request::Forget { .. } if self.config.network_kind == NetworkKind::Open => {
+            Request::Forget { .. } if !self.config.policy().lists_storing_nodes => {
                 Some(Rejection::Unsupported)
             }
             // Each node has the shared set, whether it stores other records or not.
@@ -109,8 +108,7 @@ impl<A: Address> Kademlia<A> {
     /// of them.
     pub(super) fn is_store_busy(&self, from: &Contact<A>) -> bool {
         let capacity = self.config.tuning.max_pending_requests;
-        let has_quota =
-            self.config.network_kind == NetworkKind::Open && from.address.subnets().is_some();
+        let has_quota = self.config.policy().has_quotas && from.address.subnets().is_some();
         if has_quota && self.store_ops.len() >= capacity / 2 {
             let requesters = self.store_ops.values().map(PendingStoreOp::requester);
             return !is_within_quota(requesters, Source::of(from), capacity);
@@ -147,7 +145,7 @@ impl<A: Address> Kademlia<A> {
     ) {
         // Only a cluster accepts new permanent pairs. Repairs are exempt, because a private network
         // that used to be a cluster still has permanent pairs to maintain.
-        if self.config.network_kind != NetworkKind::Cluster && !is_passed_on {
+        if !self.config.policy().keeps_pairs && !is_passed_on {
             refuse_outside_cluster(&mut entries, |record| record.expiry() == UnixTime::NEVER);
         }
 
@@ -270,7 +268,7 @@ impl<A: Address> Kademlia<A> {
         let closer = closer
             .filter(|entry| entry.failures == 0)
             .map(|entry| entry.contact);
-        holders::count_wide(closer, self.config.network_kind) >= k
+        holders::count_wide(closer, self.config.policy().fault_domain) >= k
     }
 
     /// Builds the response to a STORE from the store's verdicts on the admitted entries.

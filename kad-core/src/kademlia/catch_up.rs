@@ -125,7 +125,7 @@ impl<A: Address> Kademlia<A> {
             || self.catch_up.failed_attempts >= STRICT_ATTEMPTS
                 && !task.has_left_records_at_trusted_peer()
                 && self.is_majority(task.exhausted_peers());
-        let is_trusted = self.config.network_kind.is_trusted();
+        let is_trusted = self.config.policy().trusts_peers;
         if is_trusted && task.has_left_surplus() && self.may_refuse_for_clock() {
             self.read_clocks();
             self.catch_up.end_attempt(false);

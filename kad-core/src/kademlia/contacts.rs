@@ -14,7 +14,7 @@ use crate::routing::maintenance::is_questionable;
 use crate::routing::peers::Liveness;
 use crate::routing::referrers::Referrers;
 use crate::routing::table::{InsertResult, RemoveResult, ReplaceReason};
-use crate::{Address, Contact, Duration, Event, Instant, NetworkKind, NodeId};
+use crate::{Address, Contact, Duration, Event, Instant, NodeId};
 
 /// Failures of contacts without any response in between, which indicate an outage of this node. A
 /// contact fails twice before it leaves the table, so dead peers cause this only if 8 of them are
@@ -181,7 +181,7 @@ impl<A: Address> Kademlia<A> {
     /// A returning server does not greet clients, and a small network has no other node to replace it.
     /// Trusted networks ping their absent nodes instead.
     pub(super) fn early_retry_of_former_contacts(&self) -> Option<Duration> {
-        if !self.client_mode || self.config.network_kind != NetworkKind::Open {
+        if !self.client_mode || self.config.policy().lists_storing_nodes {
             return None;
         }
         let storing = self.table.contacts().filter(|entry| entry.stores);
@@ -213,8 +213,8 @@ impl<A: Address> Kademlia<A> {
     /// This node no longer admits a peer fully.
     pub(super) fn exclude(&mut self, id: NodeId) {
         // A cluster keeps pinging its excluded nodes, and these failures need no further repair.
-        let is_cluster = self.config.network_kind == NetworkKind::Cluster;
-        let is_repeated = is_cluster && self.table.get(id).is_none();
+        let still_counts = self.config.policy().counts_absent_nodes;
+        let is_repeated = still_counts && self.table.get(id).is_none();
         if !is_repeated && self.may_share_records_with(id) {
             self.repair_after_exclusion();
         }
@@ -224,7 +224,7 @@ impl<A: Address> Kademlia<A> {
         self.remove_contact(id);
 
         // A machine that bans the rest of its cluster must not become a quorum by itself.
-        if !is_cluster {
+        if !still_counts {
             self.forget(id);
         }
     }

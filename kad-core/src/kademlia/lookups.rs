@@ -5,11 +5,12 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use crate::id::prefix::Prefix;
 use crate::lookup::{Lookup, LookupConfig, Seed};
+use crate::network::FaultDomain;
 use crate::routing::density::Samples;
 use crate::routing::holders;
 use crate::routing::maintenance::first_sparse_bucket;
 use crate::slab::Handle;
-use crate::{Address, Contact, Distance, Key, NetworkKind};
+use crate::{Address, Contact, Distance, Key};
 
 /// Contacts of the table that a lookup starts with for each result, and for each of k if there are
 /// fewer. If many nodes have just died, peers still name the same dead contacts, and the lookup
@@ -29,7 +30,7 @@ impl<A: Address> Kademlia<A> {
     /// A lookup of the k nodes closest to a key by distance alone.
     pub(super) fn node_lookup(&mut self, target: Key, parallelism: usize) -> Lookup<A> {
         let config = LookupConfig {
-            order: NetworkKind::Cluster,
+            fault_domain: FaultDomain::Node,
             wants_holders: false,
             ..self.lookup_config(self.config.k, parallelism)
         };
@@ -104,7 +105,7 @@ impl<A: Address> Kademlia<A> {
             parallelism_far: parallelism,
             eager: parallelism == alpha,
             median_rtt: self.timeouts.median_rtt(&tuning.timeouts),
-            order: self.config.network_kind,
+            fault_domain: self.config.policy().fault_domain,
             wants_holders: true,
             ..LookupConfig::new(results, alpha)
         }
@@ -213,7 +214,7 @@ impl<A: Address> Kademlia<A> {
         let limit = self.config.table.subnets.narrow_per_table;
         let contacts = self.table.contacts().map(|entry| entry.contact);
         subnets.chunk_by(u64::eq).any(|peers| peers.len() > limit)
-            && holders::count(contacts, self.config.network_kind) >= self.config.k
+            && holders::count(contacts, self.config.policy().fault_domain) >= self.config.k
     }
 
     /// Takes a finished lookup of a random key as a sample of the network size, if it qualifies.

@@ -9,7 +9,7 @@ use crate::clocks::{Clocks, PINGS_AT_ONCE};
 use crate::query::{SingleRequest, Task};
 use crate::record::MAX_CLOCK_SKEW;
 use crate::replication::storing_nodes::StoringNodes;
-use crate::routing::holders::{self, sort_holders};
+use crate::routing::holders::{self};
 use crate::{Address, Contact, Event, Instant, NetworkKind, NodeId, UnixTime};
 
 /// Contacts with another kind of network that a node remembers; further contacts are ignored.
@@ -43,7 +43,7 @@ impl<A: Address> Kademlia<A> {
         let subnets = from
             .address
             .subnets()
-            .filter(|_| !self.config.network_kind.is_trusted());
+            .filter(|_| self.config.policy().counts_subnets());
         self.clocks
             .read(from.id, subnets.map(|subnets| subnets.narrow), unix, at);
 
@@ -68,11 +68,12 @@ impl<A: Address> Kademlia<A> {
         }
         config.network_kind = kind;
 
-        if !kind.is_trusted() {
+        if !kind.policy().lists_storing_nodes {
             self.storing_nodes = StoringNodes::new(Vec::new());
         }
         self.other_kinds = None;
-        self.replication.set_network_kind(kind, self.now.monotonic);
+        self.replication
+            .set_policy(kind.policy(), self.now.monotonic);
         self.set_maintenance_timer();
         self.emit(Event::NetworkKindAdopted(kind));
     }
@@ -81,13 +82,16 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn other_network_kind(&self) -> Option<NetworkKind> {
         let others = &self.other_kinds.as_ref()?.contacts;
         let &(_, kind) = others.iter().find(|&&(id, _)| self.is_answering(id))?;
-        let own = self.config.network_kind;
+        let own = self.config.policy();
 
         // A stranger may claim anything.
         let entries = others.iter().filter_map(|&(id, _)| self.table.get(id));
-        let subnets = holders::count(entries.map(|entry| entry.contact), own);
-        let all = holders::count(self.table.contacts().map(|entry| entry.contact), own);
-        (own.is_trusted() || 2 * subnets > all.min(MAX_OTHER_KINDS)).then_some(kind)
+        let subnets = holders::count(entries.map(|entry| entry.contact), own.fault_domain);
+        let all = holders::count(
+            self.table.contacts().map(|entry| entry.contact),
+            own.fault_domain,
+        );
+        (own.trusts_peers || 2 * subnets > all.min(MAX_OTHER_KINDS)).then_some(kind)
     }
 
     /// Notifies the application if contacts have another kind of network.
@@ -118,8 +122,8 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn check_clock(&mut self) {
         // The clocks of the contacts may have been corrected together with this node's clock. A
         // holder has to learn that before it gives up a postdated record.
-        let kind = self.config.network_kind;
-        if self.holder_id().is_some() && self.clocks.may_be_behind(self.now, kind) {
+        let network = self.config.policy();
+        if self.holder_id().is_some() && self.clocks.may_be_behind(self.now, network) {
             self.read_clocks();
         }
 
@@ -163,9 +167,9 @@ impl<A: Address> Kademlia<A> {
             .retain(&Vec::from_iter(contacts.iter().map(|contact| contact.id)));
 
         // In an open network, this order begins with one contact of each subnet.
-        let kind = self.config.network_kind;
-        let subnets = holders::count(contacts.iter(), kind);
-        sort_holders(&mut contacts, self.local_id().to_key(), kind);
+        let domain = self.config.policy().fault_domain;
+        let subnets = holders::count(contacts.iter(), domain);
+        holders::sort_contacts(&mut contacts, self.local_id().to_key(), domain);
         contacts.truncate(subnets.min(PINGS_AT_ONCE));
 
         self.clocks.awaited = contacts.len() as u8;

@@ -32,8 +32,7 @@ use crate::routing::maintenance::first_sparse_bucket;
 use crate::slab::Handle;
 use crate::task::{QueryAction, record_query};
 use crate::{
-    Address, Command, Contact, Duration, Event, Key, NetworkKind, QueryError, QueryId, Read,
-    StoreOp, Subkey,
+    Address, Command, Contact, Duration, Event, Key, QueryError, QueryId, Read, StoreOp, Subkey,
 };
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
@@ -224,7 +223,7 @@ impl<A: Address> Kademlia<A> {
             self.start_at_known_holders(&mut lookup);
         }
 
-        let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
+        let policy = self.placement_policy(usize::MAX, OFFER_THRESHOLD);
         let task = StoreTask::for_application(write, self.voters(key), &policy);
         self.start(Some(id), Task::Store(task), Some(lookup));
     }
@@ -236,7 +235,7 @@ impl<A: Address> Kademlia<A> {
         write: BulkWrite,
     ) {
         let mut payloads = payloads.take(MAX_BULK).peekable();
-        let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
+        let policy = self.placement_policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
         let first = payloads.peek().map_or_else(Key::default, Payload::key);
         let (region, lookup) = self.bulk_lookup(first);
 
@@ -299,7 +298,7 @@ impl<A: Address> Kademlia<A> {
             coverage: self.coverage(request.kind),
             quorum,
             k,
-            kind: self.config.network_kind,
+            network: self.config.policy(),
         };
         let voters = self.voters(request.key);
         Task::FindValue(FindValueTask::new(request, read, defence, policy, voters))
@@ -439,7 +438,7 @@ impl<A: Address> Kademlia<A> {
         } else if dial == Dial::Later && query.defer(contact.id) {
             let retry = self.now.monotonic + DIAL_RETRY_DELAY;
             self.timers.set_by(Timer::Query(handle), retry);
-            if self.config.network_kind == NetworkKind::Open
+            if !self.config.policy().trusts_peers
                 && let Some(lookup) = &mut query.lookup
             {
                 let referrers = referrers.unwrap_or_default();
@@ -484,7 +483,7 @@ impl<A: Address> Kademlia<A> {
             return self.finish(handle);
         }
         let has_time_limit =
-            query.is_repair() && self.config.network_kind == NetworkKind::Open && !self.is_leaving;
+            query.is_repair() && !self.config.policy().trusts_peers && !self.is_leaving;
         if has_time_limit && query.started + REPAIR_TIMEOUT <= now {
             return self.finish(handle);
         }

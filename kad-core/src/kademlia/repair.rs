@@ -21,7 +21,7 @@ use crate::protocol::message::{MAX_RECORDS, StoreEntry};
 use crate::query::{Query, Task};
 use crate::replication::{AntiEntropy, Census, CensusGoal, CensusPolicy, Planner};
 use crate::routing::holders;
-use crate::{Address, Duration, Event, NetworkKind, Stats, StoreOp, StoreReply};
+use crate::{Address, Duration, Event, Stats, StoreOp, StoreReply};
 
 /// Time limit for each phase of a repair in an open network, unless this node is leaving. A fetch
 /// that times out continues with other peers. Without the limit, peers that send one useless record
@@ -79,7 +79,7 @@ impl<A: Address> Kademlia<A> {
             rng: &mut self.rng,
             k: self.config.k,
             chunk_replicas: self.config.chunk_replicas,
-            kind: self.config.network_kind,
+            network: self.config.policy(),
             optional_classes: &self.config.optional_classes,
         };
         let mut task = planner.repair(!self.catch_up.is_done());
@@ -161,7 +161,7 @@ impl<A: Address> Kademlia<A> {
     /// in a larger network change all the time.
     fn is_small_cluster(&self) -> bool {
         let storing = self.table.contacts().filter(|entry| entry.stores);
-        self.config.network_kind.is_trusted() && storing.count() < holders::reach(self.config.k)
+        self.config.policy().lists_storing_nodes && storing.count() < holders::reach(self.config.k)
     }
 
     /// Records the result of the fetch phase and moves on to the census.
@@ -184,7 +184,7 @@ impl<A: Address> Kademlia<A> {
         let is_due = self
             .replication
             .poll_census(&self.config, &mut self.rng, self.now.monotonic);
-        if is_due || self.is_leaving || self.config.network_kind.is_trusted() {
+        if is_due || self.is_leaving || self.config.policy().trusts_peers {
             let task = self.census(CensusGoal::Restore);
             self.start(None, task, None);
         } else {
@@ -201,7 +201,7 @@ impl<A: Address> Kademlia<A> {
             goal,
             k: self.config.k,
             chunk_replicas: self.config.chunk_replicas,
-            kind: self.config.network_kind,
+            network: self.config.policy(),
             holder_id: self.holder_id(),
             optional_classes: self.config.optional_classes.clone(),
             is_leaving: self.is_leaving,
@@ -219,18 +219,14 @@ impl<A: Address> Kademlia<A> {
         // Read the newer versions of the key-value pairs that the census found outdated. A node
         // that has dropped out of a pair's replica set gets no updates, so it would otherwise keep
         // the old value of a permanent pair forever.
-        if self.config.network_kind == NetworkKind::Cluster && self.replication.outdated.is_empty()
-        {
+        if self.config.policy().keeps_pairs && self.replication.outdated.is_empty() {
             self.replication.outdated.extend(&task.outdated);
             self.refetch_outdated();
         }
 
         // Peers refuse records that this node signed while its clock was ahead. Sign those records
         // again with the current time, unless the clock may now be behind.
-        if !self
-            .clocks
-            .may_be_behind(self.now, self.config.network_kind)
-        {
+        if !self.clocks.may_be_behind(self.now, self.config.policy()) {
             for slots in task.postdated.chunks(MAX_RECORDS) {
                 let slots = slots.to_vec();
                 self.ask_store(Purpose::Redate, StoreOp::Redate { slots });

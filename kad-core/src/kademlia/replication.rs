@@ -44,8 +44,8 @@ impl<A: Address> Kademlia<A> {
     /// Removes the records that have expired according to both the local clock and the contacts'
     /// clocks. Does nothing while the time is uncertain, because removal cannot be undone.
     pub(super) fn expire(&mut self) {
-        let kind = self.config.network_kind;
-        if let Some(now) = self.clocks.earliest(self.now, self.table.len(), kind) {
+        let network = self.config.policy();
+        if let Some(now) = self.clocks.earliest(self.now, self.table.len(), network) {
             let limit = EXPIRE_BATCH;
             self.ask_store(Purpose::Expire, StoreOp::Expire { now, limit });
         }
@@ -141,7 +141,7 @@ impl<A: Address> Kademlia<A> {
             or_due_from: max_due_time(&self.config, now),
             limit: MAX_RECORDS,
         };
-        let policy = self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
+        let policy = self.placement_policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
         let task = Publish::for_due_records(due, record, now, policy);
         let lookup = self.maintenance_lookup(target, holders::reach(self.config.k));
         self.start(None, Task::Publish(task), Some(lookup));
@@ -151,7 +151,7 @@ impl<A: Address> Kademlia<A> {
     fn republish_single(&mut self, record: Record) {
         let replicas = self.config.replicas(record.replicas());
         let lookup = self.write_lookup(record.key(), replicas);
-        let policy = self.policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
+        let policy = self.placement_policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
         let task = StoreTask::new(record, None, StoreReason::Republish, &policy);
         self.stats.replications += 1;
         self.start(None, Task::Store(task), Some(lookup));
@@ -216,7 +216,7 @@ impl<A: Address> Kademlia<A> {
         }
 
         let lookup = self.write_lookup(record.key(), self.config.k);
-        let policy = self.policy(usize::MAX, usize::MAX);
+        let policy = self.placement_policy(usize::MAX, usize::MAX);
         let task = StoreTask::new(record, None, StoreReason::Repair, &policy);
         self.start(None, Task::Store(task), Some(lookup));
     }
@@ -259,11 +259,15 @@ impl<A: Address> Kademlia<A> {
         (region, self.rng.key_in(near))
     }
 
-    pub(super) fn policy(&self, bytes_in_flight: usize, offer_threshold: usize) -> PlacementPolicy {
+    pub(super) fn placement_policy(
+        &self,
+        bytes_in_flight: usize,
+        offer_threshold: usize,
+    ) -> PlacementPolicy {
         PlacementPolicy {
             k: self.config.k,
             chunk_replicas: self.config.chunk_replicas,
-            kind: self.config.network_kind,
+            network: self.config.policy(),
             holder_id: self.holder_id(),
             network_size: self.density().for_sybil_defence(),
             bytes_in_flight,
@@ -290,7 +294,7 @@ impl<A: Address> Kademlia<A> {
             if !repair.peers.is_empty()
                 && self.queries.len() < self.config.max_queries.saturating_mul(2)
             {
-                let policy = self.policy(usize::MAX, usize::MAX);
+                let policy = self.placement_policy(usize::MAX, usize::MAX);
                 let task = StoreTask::at(repair.record, repair.peers, &policy);
                 self.start(None, Task::Store(task), None);
             }

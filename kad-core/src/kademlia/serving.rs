@@ -14,9 +14,7 @@ use crate::protocol::message::{
 use crate::protocol::summary::Segment;
 use crate::routing::table::Entry;
 use crate::task::record_query;
-use crate::{
-    Address, Contact, Duration, Event, Key, Kind, NetworkKind, Output, ReplyId, StoreOp, StoreReply,
-};
+use crate::{Address, Contact, Duration, Event, Key, Kind, Output, ReplyId, StoreOp, StoreReply};
 
 /// Contacts that are looked up beyond those of a response, to replace the requester and failed
 /// ones.
@@ -133,8 +131,8 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether a value may be sent to a node that was offered it, which uses up credit.
     fn may_forward(&mut self, key: Key, to: &Contact<A>) -> bool {
-        let is_open = self.config.network_kind == NetworkKind::Open;
-        let subnet = Source::of_subnet(&to.address).filter(|_| is_open);
+        let has_quotas = self.config.policy().has_quotas;
+        let subnet = Source::of_subnet(&to.address).filter(|_| has_quotas);
         self.forwarding
             .as_mut()
             .is_some_and(|credit| credit.take(key, subnet.unwrap_or(Source::UNKNOWN)))

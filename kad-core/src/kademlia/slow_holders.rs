@@ -24,7 +24,7 @@ use crate::query::{Query, Upload};
 use crate::replication::OFFER_THRESHOLD;
 use crate::replication::replicas::FETCHES_PER_SOURCE;
 use crate::slab::Handle;
-use crate::{Address, Contact, Duration, Instant, Kind, NetworkKind, Verdict};
+use crate::{Address, Contact, Duration, Instant, Kind, Verdict};
 
 /// How long an upload waits for a source or a straggler before suspecting it. Concurrent uploads
 /// can queue for 1 s even at an honest holder.
@@ -123,7 +123,7 @@ impl<A: Address> Kademlia<A> {
     /// Begins to measure a new query, if it is an upload in an open network.
     pub(super) fn begin_upload(&mut self, query: &mut Query<A>) {
         let now = self.now.monotonic;
-        if self.config.network_kind == NetworkKind::Open && query.is_upload() {
+        if !self.config.policy().trusts_peers && query.is_upload() {
             query.upload = Some(Upload::new(now));
             if let Some(slowest) = self.slowest_source() {
                 query.avoid_source(slowest);
@@ -139,7 +139,7 @@ impl<A: Address> Kademlia<A> {
         request: &Request,
     ) -> Option<u64> {
         let query = self.queries.get(query)?;
-        if query.is_large_read() && self.config.network_kind == NetworkKind::Open {
+        if query.is_large_read() && !self.config.policy().trusts_peers {
             return to.subnet();
         }
         if query.upload.is_none() || query.is_extension() {

@@ -17,11 +17,12 @@ use super::slow_holders::SlowHolders;
 use super::timers::Timer;
 use crate::limits::source::Source;
 use crate::lookup::{CHECK_INTERVAL, Delays, Lookup, MIN_LATE_PEERS, SlowSubnets};
+use crate::network::FaultDomain;
 use crate::query::Query;
 use crate::query::requests::{Deadlines, PendingRequest, RequestEnd, RequestState};
 use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
 use crate::slab::Handle;
-use crate::{Address, Contact, Duration, Instant, NetworkKind};
+use crate::{Address, Contact, Duration, Instant};
 
 /// How long all lookups ignore referrals from a subnet that has returned made-up contacts. An
 /// operation runs several queries, and each would otherwise suffer the same delay.
@@ -46,7 +47,7 @@ impl<A: Address> Kademlia<A> {
         };
 
         let is_short = query.has_fixed_deadline();
-        if self.config.network_kind == NetworkKind::Open
+        if !self.config.policy().trusts_peers
             && let Some(lookup) = &mut query.lookup
             && (is_short || !lookup.has_answered(request.contact.id))
         {
@@ -86,7 +87,7 @@ impl<A: Address> Kademlia<A> {
 
         if !slow.is_empty() {
             let others = Vec::from_iter(lookup.independent_of(&slow));
-            let subnets = holders::count(others.iter(), NetworkKind::Open);
+            let subnets = holders::count(others.iter(), FaultDomain::Subnet);
             if lookup.needs_all_subnets
                 || !self.can_do_without(others, |peer| slow.contains(&peer.address))
             {
@@ -293,9 +294,8 @@ impl<A: Address> Kademlia<A> {
     /// it.
     fn exceeded_sample_limit(&self, peer: &Contact<A>, time: Duration) -> Option<Duration> {
         let limit = self.config.tuning.timeouts.initial / 8;
-        let is_exceeded = time > limit
-            && self.config.network_kind == NetworkKind::Open
-            && peer.address.subnets().is_some();
+        let is_exceeded =
+            time > limit && !self.config.policy().trusts_peers && peer.address.subnets().is_some();
         is_exceeded.then_some(limit)
     }
 
@@ -317,6 +317,6 @@ impl<A: Address> Kademlia<A> {
             .filter(|peer| !is_left_out(peer));
 
         let local = usize::from(self.holder_id().is_some());
-        holders::count(others, NetworkKind::Open) + local + 1 >= MIN_VOTING_SUBNETS
+        holders::count(others, FaultDomain::Subnet) + local + 1 >= MIN_VOTING_SUBNETS
     }
 }

@@ -15,8 +15,8 @@ use crate::record::{REDATED_VERSION, Slot};
 use crate::replication::EXPIRY_INTERVAL;
 use crate::slab::Handle;
 use crate::{
-    Address, Contact, Duration, Instant, Key, Kind, NetworkKind, Output, QueryId, Record,
-    RecordError, ReplyId, StoreId, StoreOp, StoreReply, UnixTime, Verdict,
+    Address, Contact, Duration, Instant, Key, Kind, Output, QueryId, Record, RecordError, ReplyId,
+    StoreId, StoreOp, StoreReply, UnixTime, Verdict,
 };
 
 /// The maximum number of unanswered operations to fail in one pass. The rest fail a minute later.
@@ -111,7 +111,7 @@ impl<A: Address> Kademlia<A> {
     ) {
         // Untrusted peers must not be able to occupy space permanently, or to replace a tombstone
         // with a version that soon makes way for the deleted value.
-        if self.config.network_kind == NetworkKind::Open {
+        if !self.config.policy().trusts_peers {
             refuse_outside_cluster(&mut entries, |record| {
                 record.expiry() == UnixTime::NEVER || record.expires_early()
             });
@@ -121,7 +121,7 @@ impl<A: Address> Kademlia<A> {
         // over.
         let soon = self.now.unix + EXPIRY_INTERVAL;
         let mut records = entries.iter().flat_map(|entry| &entry.record);
-        if self.config.network_kind == NetworkKind::Cluster
+        if self.config.policy().keeps_pairs
             && records.any(|record| record.kind() == Kind::KeyValue && record.expiry() < soon)
         {
             self.replication
@@ -165,7 +165,7 @@ impl<A: Address> Kademlia<A> {
         {
             UnixTime::NEVER
         } else {
-            self.clocks.latest(self.now, self.config.network_kind)
+            self.clocks.latest(self.now, self.config.policy())
         };
         self.ask_store(
             purpose,

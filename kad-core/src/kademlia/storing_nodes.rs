@@ -17,7 +17,7 @@ use crate::query::Task;
 use crate::quorum::majority;
 use crate::quorum::membership::VANISHED_FOR;
 use crate::replication::storing_nodes::{StoringNode, StoringNodes};
-use crate::{Address, Contact, Duration, Event, NetworkKind, NodeId, Verdict};
+use crate::{Address, Contact, Duration, Event, NodeId, Verdict};
 
 /// How long after its last response a storing node is still included in writes, even if it has
 /// missed its PINGs. A busy machine can miss two PINGs within a second.
@@ -28,7 +28,7 @@ impl<A: Address> Kademlia<A> {
     /// open network.
     #[must_use]
     pub fn with_storing_nodes(mut self, nodes: Vec<StoringNode<A>>) -> Self {
-        if self.config.network_kind.is_trusted() {
+        if self.config.policy().lists_storing_nodes {
             let share_addresses = self.storing_nodes.share_addresses;
             self.storing_nodes = StoringNodes::new(nodes);
             self.storing_nodes.share_addresses = share_addresses;
@@ -53,7 +53,7 @@ impl<A: Address> Kademlia<A> {
 
     /// The [`storing_nodes`](Self::storing_nodes) that are currently not answering.
     ///
-    /// Always empty outside a [cluster](NetworkKind::Cluster). Also empty while at least k storing
+    /// Always empty outside a [cluster](crate::NetworkKind::Cluster). Also empty while at least k storing
     /// nodes answer, because there are then enough nodes for every replica.
     pub fn unreachable_nodes(&self) -> impl Iterator<Item = &StoringNode<A>> {
         let matters = self.count_present() < self.config.k.min(self.count_storing_nodes());
@@ -102,7 +102,7 @@ impl<A: Address> Kademlia<A> {
     /// The number of storing nodes that this node reports to peers. Unmet nodes are left out,
     /// because two nodes would otherwise echo a stale count back to each other forever.
     pub(super) fn count_for_peers(&self) -> usize {
-        if self.config.network_kind == NetworkKind::Private {
+        if self.config.policy().forgets_absent_nodes() {
             return self.count_present();
         }
         match self.count_of_peers() {
@@ -114,9 +114,10 @@ impl<A: Address> Kademlia<A> {
     /// The number of storing nodes that count towards a quorum, or 0 if this node knows no more
     /// than its routing table shows.
     pub(super) fn count_for_quorums(&self) -> usize {
-        let own = match self.config.network_kind {
-            NetworkKind::Cluster => self.count_storing_nodes(),
-            NetworkKind::Private | NetworkKind::Open => 0,
+        let own = if self.config.policy().counts_absent_nodes {
+            self.count_storing_nodes()
+        } else {
+            0
         };
         match self.held_count() {
             Some(count) if self.relies_on_peers() => count.max(own),
@@ -129,7 +130,7 @@ impl<A: Address> Kademlia<A> {
     /// The requester is left out, and adds itself if it stores records. A new node could not
     /// otherwise tell whether the count already includes it.
     pub(super) fn count_to_report(&self, requester: &Contact<A>, is_client: bool) -> usize {
-        let is_private = self.config.network_kind == NetworkKind::Private;
+        let is_private = self.config.policy().forgets_absent_nodes();
         let count = self.count_for_peers();
 
         // This node is alone, but may just be cut off from its peers. Report two nodes, so that its
@@ -167,7 +168,7 @@ impl<A: Address> Kademlia<A> {
     /// Whether unmet nodes have to be added to this node's own list. That applies only to the
     /// storing nodes of a cluster.
     fn may_have_unmet_nodes(&self) -> bool {
-        self.config.network_kind == NetworkKind::Cluster && !self.relies_on_peers()
+        self.config.policy().counts_absent_nodes && !self.relies_on_peers()
     }
 
     /// The greatest number of storing nodes that an answering peer has reported.
@@ -216,7 +217,7 @@ impl<A: Address> Kademlia<A> {
             // A node that votes on a read must also count towards the size of the cluster.
             // Otherwise its vote would stand in for the vote of an absent node.
             Response::Values { .. } => {
-                self.config.network_kind == NetworkKind::Cluster
+                self.config.policy().counts_absent_nodes
                     && self.storing_nodes().len() < self.config.k
             }
             _ => false,
@@ -224,7 +225,7 @@ impl<A: Address> Kademlia<A> {
         if is_storing {
             self.membership.on_present(from.id);
         }
-        if self.config.network_kind == NetworkKind::Open {
+        if !self.config.policy().lists_storing_nodes {
             return;
         }
 
@@ -246,7 +247,7 @@ impl<A: Address> Kademlia<A> {
     /// because a newer report will follow.
     fn corrects_count(&mut self, peer: &Contact<A>, count: u8) -> bool {
         let listed = self.storing_nodes().len();
-        if self.config.network_kind != NetworkKind::Cluster
+        if !self.config.policy().counts_absent_nodes
             || listed >= self.config.k
             || usize::from(count) <= listed
         {
@@ -288,7 +289,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Records the number of storing nodes that `peer` has reported.
     fn on_count_reported(&mut self, peer: NodeId, count: u8) {
-        let is_cluster = self.config.network_kind == NetworkKind::Cluster;
+        let is_cluster = self.config.policy().counts_absent_nodes;
         let relies_on_peers = self.relies_on_peers();
         let held = self.held_count();
         let previous = self.storing_nodes.greatest_report(|id| id == peer);
@@ -340,7 +341,7 @@ impl<A: Address> Kademlia<A> {
     /// Forgets a node that has left or that the operator has removed. A cluster also remembers the
     /// departure, to pass it on to peers that missed it.
     pub(super) fn on_departed(&mut self, id: NodeId) {
-        if self.config.network_kind == NetworkKind::Cluster && id != self.local_id() {
+        if self.config.policy().counts_absent_nodes && id != self.local_id() {
             self.storing_nodes.on_departed(id);
         }
         self.forget(id);
@@ -360,7 +361,7 @@ impl<A: Address> Kademlia<A> {
     /// return after a partition, and a reinstalled first node knows no peers.
     pub(super) fn check_storing_nodes(&mut self) {
         let last_seen = self.now.unix - VANISHED_FOR;
-        if self.config.network_kind == NetworkKind::Private
+        if self.config.policy().forgets_absent_nodes()
             && self.storing_nodes.expire(last_seen, self.now.monotonic)
         {
             self.emit(Event::StoringNodesChanged);
@@ -409,7 +410,7 @@ impl<A: Address> Kademlia<A> {
     /// Asks a new contact in a small cluster for its count. The response adds the contact to the
     /// storing nodes without waiting for the next repair.
     pub(super) fn ask_new_contact_for_count(&mut self, contact: Contact<A>) {
-        let is_small_cluster = self.config.network_kind == NetworkKind::Cluster
+        let is_small_cluster = self.config.policy().counts_absent_nodes
             && self.table.contacts().filter(|entry| entry.stores).count() <= self.config.k;
         if is_small_cluster && !self.membership.is_released(contact.id) {
             self.ask_for_count(contact);
@@ -428,9 +429,10 @@ impl<A: Address> Kademlia<A> {
             self.now.unix < node.last_seen + GRACE_PERIOD
                 && self.liveness.is_down(&node.contact, self.now.monotonic)
         };
-        let matters = match self.config.network_kind {
-            NetworkKind::Private => self.count_present() < self.config.k,
-            NetworkKind::Cluster | NetworkKind::Open => self.unreachable_nodes().next().is_some(),
+        let matters = if self.config.policy().forgets_absent_nodes() {
+            self.count_present() < self.config.k
+        } else {
+            self.unreachable_nodes().next().is_some()
         };
         let late = self.absent_nodes().filter(|node| matters && is_late(node));
         late.map(|node| node.contact.clone().into()).collect()

@@ -15,7 +15,7 @@ use crate::quorum::{Reason, Vote, Voters, majority};
 use crate::routing::holders;
 use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
-use crate::{Address, Contact, Key, Kind, NetworkKind, NodeId};
+use crate::{Address, Contact, Key, Kind, NodeId};
 
 /// The progress of the first join.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl<A: Address> Kademlia<A> {
         if !self.join.is_reported_by_driver {
             self.join.is_running = true;
             self.set_bootstrap_nodes(seeds.iter().map(|seed| Some(seed.id)).collect());
-        } else if self.config.network_kind == NetworkKind::Open {
+        } else if !self.config.policy().lists_storing_nodes {
             // The seeds include the contacts from the previous run. Count them as absent until they
             // answer, so that a restarted node does not assume that it is alone. Other kinds of
             // network remember their storing nodes instead.
@@ -99,11 +99,9 @@ impl<A: Address> Kademlia<A> {
             return false;
         }
 
-        let uses_reports = match self.config.network_kind {
-            NetworkKind::Cluster => true,
-            NetworkKind::Private => self.relies_on_peers(),
-            NetworkKind::Open => false,
-        };
+        let network = self.config.policy();
+        let uses_reports =
+            network.counts_absent_nodes || network.lists_storing_nodes && self.relies_on_peers();
         let needs_size = uses_reports && self.count_of_peers().is_none() && !self.table.is_empty();
         if needs_size && self.join.survey == Survey::NotStarted {
             let contacts = self
@@ -153,10 +151,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn waits_for_recount(&mut self, handle: Handle) -> bool {
         let query = &self.queries[handle];
         let is_awaited = query.id.is_some() && !query.is_reported;
-        if self.config.network_kind != NetworkKind::Cluster
-            || !self.relies_on_peers()
-            || !is_awaited
-        {
+        if !self.config.policy().counts_absent_nodes || !self.relies_on_peers() || !is_awaited {
             return false;
         }
         let Some(voters) = self.voters_of(handle) else {
@@ -239,7 +234,7 @@ impl<A: Address> Kademlia<A> {
 
     /// The initial voters for a new query.
     pub(super) fn voters(&mut self, key: Key) -> Voters {
-        let mut voters = Voters::new(self.config.network_kind, self.config.k);
+        let mut voters = Voters::new(self.config.policy(), self.config.k);
         let reach = holders::reach(self.config.k);
         for entry in self
             .table
@@ -270,8 +265,7 @@ impl<A: Address> Kademlia<A> {
 
         // After its first repair, a node knows all members of its cluster. Any other missing peer
         // was replaced or stores nothing.
-        if self.config.network_kind == NetworkKind::Cluster && self.join.records == Records::Fetched
-        {
+        if self.config.policy().counts_absent_nodes && self.join.records == Records::Fetched {
             return None;
         }
 
@@ -321,7 +315,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Updates a query's copy of the cluster size, because more members may have been discovered.
     pub(super) fn update_cluster_size(&mut self, handle: Handle) {
-        if self.config.network_kind == NetworkKind::Open {
+        if !self.config.policy().lists_storing_nodes {
             return;
         }
 
@@ -353,7 +347,7 @@ impl<A: Address> Kademlia<A> {
     /// Handles a peer that has announced its shutdown or switched to client mode. In a cluster, the
     /// peer still counts towards quorums.
     pub(super) fn on_peer_stopped(&mut self, id: NodeId) {
-        if self.config.network_kind == NetworkKind::Private {
+        if self.config.policy().forgets_absent_nodes() {
             self.forget(id);
         } else {
             self.release(id);

@@ -6,8 +6,9 @@ use alloc::vec::Vec;
 use super::shortlist::{Candidate, State};
 use super::{Lookup, MIN_LATE_PEERS};
 use crate::id::prefix::Prefix;
+use crate::network::FaultDomain;
 use crate::routing::holders;
-use crate::{Address, Contact, Distance, NetworkKind, NodeId};
+use crate::{Address, Contact, Distance, NodeId};
 
 impl<A: Address> Lookup<A> {
     /// The closest peers that have answered, closest first, at most [`LookupConfig::results`].
@@ -55,7 +56,7 @@ impl<A: Address> Lookup<A> {
     pub(crate) fn shares_subnet(&self, peer: &Contact<A>) -> bool {
         let subnet = peer
             .subnet()
-            .filter(|_| self.config.order == NetworkKind::Open);
+            .filter(|_| self.config.fault_domain == FaultDomain::Subnet);
         let mut others = self
             .shortlist
             .iter()
@@ -82,7 +83,7 @@ impl<A: Address> Lookup<A> {
     ) -> impl Iterator<Item = Distance> {
         let mut seen = Vec::new();
         candidates.filter_map(move |candidate| {
-            if self.config.order == NetworkKind::Open
+            if self.config.fault_domain == FaultDomain::Subnet
                 && let Some(subnets) = candidate
                     .address()
                     .and_then(|(address, _)| address.subnets())
@@ -196,7 +197,7 @@ impl<A: Address> Lookup<A> {
 
         let others =
             Vec::from_iter(punctual.filter_map(|candidate| self.shortlist.contact(candidate)));
-        holders::can_replace(&peer, others.iter(), count, self.config.order)
+        holders::can_replace(&peer, others.iter(), count, self.config.fault_domain)
     }
 
     /// Whether the peer has answered.

@@ -3,8 +3,9 @@
 use alloc::vec::Vec;
 
 use super::{Referrers, SlowSubnets};
+use crate::network::FaultDomain;
 use crate::routing::holders;
-use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId};
+use crate::{Address, Contact, Distance, Key, NodeId};
 
 /// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely
 /// all do. More would let malicious peers direct a lookup at as many addresses as they can make up.
@@ -154,8 +155,8 @@ pub(super) struct Shortlist<A> {
     local: NodeId,
     pub(super) target: Key,
     capacity: usize,
-    /// Decides the order: [`NetworkKind::Cluster`] is that by distance.
-    kind: NetworkKind,
+    /// Decides the order.
+    fault_domain: FaultDomain,
     /// The number of first candidates that may become results if others refuse.
     reach: usize,
     candidates: Vec<Candidate<A>>,
@@ -169,14 +170,14 @@ impl<A: Address> Shortlist<A> {
         local: NodeId,
         target: Key,
         capacity: usize,
-        kind: NetworkKind,
+        fault_domain: FaultDomain,
         reach: usize,
     ) -> Self {
         Self {
             local,
             target,
             capacity,
-            kind,
+            fault_domain,
             reach,
             candidates: Vec::new(),
             is_reordered: false,
@@ -185,7 +186,7 @@ impl<A: Address> Shortlist<A> {
     }
 
     pub(super) fn rank_by_distance(&mut self) {
-        self.kind = NetworkKind::Cluster;
+        self.fault_domain = FaultDomain::Node;
         self.is_reordered = false;
         self.candidates
             .sort_unstable_by_key(|candidate| candidate.distance);
@@ -320,10 +321,11 @@ impl<A: Address> Shortlist<A> {
             }
         }
 
-        if self.kind == NetworkKind::Open {
-            self.is_reordered = holders::sort(&mut self.candidates, self.kind, |candidate| {
-                (candidate.distance, candidate.ranked_address())
-            });
+        if self.fault_domain == FaultDomain::Subnet {
+            self.is_reordered =
+                holders::sort(&mut self.candidates, self.fault_domain, |candidate| {
+                    (candidate.distance, candidate.ranked_address())
+                });
         }
 
         while self.candidates.len() > self.capacity
@@ -393,7 +395,7 @@ mod tests {
         let hostile = [66, 0, 0, 1];
         let honest = [11, 0, 0, 1];
         let id = |distance| NodeId::from_limbs([distance, 0, 0, 0]);
-        let mut shortlist = Shortlist::new(id(99), Key::default(), 64, NetworkKind::Open, 40);
+        let mut shortlist = Shortlist::new(id(99), Key::default(), 64, FaultDomain::Subnet, 40);
         let mut name = |distance, host: [u8; 4]| {
             let address = SocketAddr::from((host, 4000));
             let hint = Hint { rtt: 0, depth: 2 };

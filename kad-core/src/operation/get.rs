@@ -14,7 +14,7 @@ use crate::interface::outcome::Found;
 use crate::interface::output::Check;
 use crate::quorum::Reason;
 use crate::record::Slot;
-use crate::{Key, Kind, NetworkKind, QueryError, Read, Record, StoreOp, StoreReply, UnixTime};
+use crate::{Key, Kind, QueryError, Read, Record, StoreOp, StoreReply, UnixTime};
 
 /// The fields of [`Command::Get`](crate::Command::Get).
 #[derive(Debug, Clone, Copy)]
@@ -181,6 +181,6 @@ impl<A> Get<A> {
 }
 
 fn is_pair_of_cluster(record: &Record, cx: &Context<'_>) -> bool {
-    let is_in_cluster = cx.config.network_kind == NetworkKind::Cluster;
+    let is_in_cluster = cx.config.policy().keeps_pairs;
     record.kind() == Kind::KeyValue && (is_in_cluster || record.expiry() == UnixTime::NEVER)
 }

@@ -47,8 +47,8 @@ use crate::record::{
 };
 use crate::replication::Write;
 use crate::{
-    Address, Duration, Instant, Kind, NetworkKind, Now, QueryError, Read, Record, RecordError,
-    StoreOp, StoreReply, UnixTime, Verdict,
+    Address, Duration, Instant, Kind, Now, QueryError, Read, Record, RecordError, StoreOp,
+    StoreReply, UnixTime, Verdict,
 };
 
 /// The maximum number of versions that one put sends.
@@ -300,8 +300,8 @@ impl<A: Address> Put<A> {
         self.limit_rate(cx)?;
 
         let slot = self.record.slot();
-        self.is_in_cluster = matches!(self.draft, Draft::Pair { .. })
-            && cx.config.network_kind == NetworkKind::Cluster;
+        self.is_in_cluster =
+            matches!(self.draft, Draft::Pair { .. }) && cx.config.policy().keeps_pairs;
 
         // If too few peers are reachable, read first instead of writing blindly. The put then fails
         // before it has changed anything.
@@ -309,7 +309,7 @@ impl<A: Address> Put<A> {
         let has_predecessor = matches!(self.draft, Draft::Pair { .. } | Draft::Signed { .. });
         let may_meet_permanent_pair = self.options.client.is_some()
             && slot.kind == Kind::KeyValue
-            && cx.config.network_kind != NetworkKind::Open;
+            && cx.config.policy().trusts_peers;
         if self.is_blind {
             self.previous = cx.versions.newest(slot, None, cx.now.unix);
         } else if has_predecessor || may_meet_permanent_pair || self.options.expected.is_some() {
@@ -445,7 +445,7 @@ impl<A: Address> Put<A> {
         // The holder of a damaged replica still knows its version, and refuses an older version.
         let may_replace = |shortfall: Shortfall| {
             let is_postdated = shortfall.is_caused_by(Reason::Clock)
-                && !cx.clocks.may_be_behind(cx.now, cx.config.network_kind);
+                && !cx.clocks.may_be_behind(cx.now, cx.config.policy());
             self.options.expected.is_none()
                 && (is_postdated || shortfall.is_caused_by(Reason::Damaged))
         };

@@ -12,13 +12,14 @@ use self::versions::{HolderSet, Versions};
 use crate::interface::outcome::{self, Holder};
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step, SybilDefence};
+use crate::network::NetworkPolicy;
 use crate::protocol::message::{Coverage, FindValue, Found, MAX_RECORDS, Request, Response, Want};
 use crate::quorum::{Voters, read_quorum};
 use crate::routing::holders;
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
-    Address, Contact, Event, Kind, NetworkKind, NodeId, QueryError, QueryId, Read, Record, StoreOp,
-    StoreReply, Subkey,
+    Address, Contact, Event, Kind, NodeId, QueryError, QueryId, Read, Record, StoreOp, StoreReply,
+    Subkey,
 };
 
 /// The most holders that a read reports; enough for the k closest and those that were asked on the
@@ -59,7 +60,7 @@ pub(crate) struct ReadPolicy {
     /// The number of answers that confirm the read, if it is not the default.
     pub(crate) quorum: Option<usize>,
     pub(crate) k: usize,
-    pub(crate) kind: NetworkKind,
+    pub(crate) network: NetworkPolicy,
 }
 
 /// The newest version of a record, and the holders that have sent an older version.
@@ -210,7 +211,7 @@ impl<A: Address> FindValueTask<A> {
     /// have further pages. That subnet may have made its subkeys up, or may replay announcements
     /// whose withdrawals are on these pages.
     fn needs_pages_of_other_subnets(&self) -> bool {
-        if self.policy.kind.is_trusted() {
+        if self.policy.network.trusts_peers {
             return false;
         }
         let dominant = self.versions.dominant_source();

@@ -226,7 +226,7 @@ impl World {
         let reason = StoreReason::Publish { republish: false };
         let policy = PlacementPolicy {
             chunk_replicas: 5,
-            kind: crate::NetworkKind::Open,
+            network: crate::NetworkKind::Open.policy(),
             k: K,
             holder_id: None,
             network_size,

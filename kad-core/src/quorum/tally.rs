@@ -12,8 +12,9 @@ use alloc::vec::Vec;
 
 use super::{Cause, Reason, ReplicaCount, Shortfall, majority, read_quorum, write_quorum};
 use crate::limits::source::Source;
+use crate::network::NetworkPolicy;
 use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
-use crate::{Address, Contact, Distance, Key, Kind, NetworkKind, NodeId, Verdict};
+use crate::{Address, Contact, Distance, Key, Kind, NodeId, Verdict};
 
 /// The maximum number of peers that a query remembers, well above the number of lookup candidates.
 /// Any additional peer counts only while it is a candidate.
@@ -64,7 +65,7 @@ impl From<Verdict> for Vote {
 /// have answered since. No node is ever removed, so failures do not lower the quorum.
 #[derive(Debug, Clone)]
 pub(crate) struct Voters {
-    network: NetworkKind,
+    network: NetworkPolicy,
     k: usize,
     peers: BTreeMap<NodeId, (Source, Vote)>,
     /// Up to [`MIN_VOTING_SUBNETS`] subnets of peers that did not answer. These peers may not
@@ -81,7 +82,7 @@ pub(crate) struct Voters {
 }
 
 impl Voters {
-    pub(crate) const fn new(network: NetworkKind, k: usize) -> Self {
+    pub(crate) const fn new(network: NetworkPolicy, k: usize) -> Self {
         Self {
             network,
             k,
@@ -109,7 +110,7 @@ impl Voters {
 
     /// A peer at this address has not answered in time, in this query or shortly before.
     pub(crate) fn on_silence<A: Address>(&mut self, address: &A) {
-        if self.network == NetworkKind::Open && self.silent_subnets.len() < MIN_VOTING_SUBNETS {
+        if self.network.counts_subnets() && self.silent_subnets.len() < MIN_VOTING_SUBNETS {
             self.silent_subnets.extend(Source::of_subnet(address));
         }
     }
@@ -185,7 +186,7 @@ impl Poll<'_> {
         // `nodes` has one entry per node and is used for reporting. `votes`, which decides the
         // quorum, has one entry per subnet if there are enough subnets.
         let voters = self.voters;
-        let is_open = voters.network == NetworkKind::Open;
+        let is_open = voters.network.counts_subnets();
         let mut nodes: Vec<Vote> = self.peers.values().map(|&(_, vote)| vote).collect();
         let subnets = if is_open {
             self.one_for_each_subnet(has_ended)
@@ -279,7 +280,7 @@ impl Poll<'_> {
     /// replaced or store nothing, but have not dropped out of the routing table yet.
     fn remove_former_machines(&mut self) {
         let size = self.voters.cluster_size;
-        if self.voters.network != NetworkKind::Cluster || !(2..=self.voters.k).contains(&size) {
+        if !self.voters.network.counts_absent_nodes || !(2..=self.voters.k).contains(&size) {
             return;
         }
 

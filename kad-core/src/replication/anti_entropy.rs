@@ -29,6 +29,7 @@ use crate::id::prefix::{PARTS, Prefix};
 use crate::interface::outcome::Synchronized;
 use crate::limits::source::Source;
 use crate::lookup::Lookup;
+use crate::network::NetworkPolicy;
 use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS, Request, Response, StoreEntry};
 use crate::protocol::summary::{Difference, Fingerprint, MAX_COMPARED, Segment, find_record};
 use crate::record::MAX_RECORD;
@@ -59,7 +60,8 @@ pub(crate) type Assignment<A> = (Contact<A>, Vec<Segment>);
 
 #[derive(Debug)]
 pub(crate) struct AntiEntropy<A> {
-    kind: NetworkKind,
+    /// [`NetworkPolicy::trusts_peers`].
+    trusts_peers: bool,
     /// The remaining rounds. Each round covers all segments, so a round that finds nothing to fetch
     /// makes the later rounds unnecessary.
     rounds: VecDeque<VecDeque<Assignment<A>>>,
@@ -173,10 +175,14 @@ struct Fetching {
 impl<A: Address> AntiEntropy<A> {
     /// Creates a task that works through `rounds` for as long as they transfer records. If
     /// `thorough` is set, all rounds run regardless.
-    pub(crate) fn new(kind: NetworkKind, rounds: Vec<Vec<Assignment<A>>>, thorough: bool) -> Self {
+    pub(crate) fn new(
+        network: NetworkPolicy,
+        rounds: Vec<Vec<Assignment<A>>>,
+        thorough: bool,
+    ) -> Self {
         let segments = rounds.iter().flatten().flat_map(|(_, segments)| segments);
         Self {
-            kind,
+            trusts_peers: network.trusts_peers,
             surplus: segments.map(|&segment| (segment, 0)).collect(),
             held: BTreeMap::new(),
             exhausted: 0,
@@ -186,7 +192,7 @@ impl<A: Address> AntiEntropy<A> {
             is_full: false,
             rounds: rounds.into_iter().map(VecDeque::from).collect(),
             is_thorough: thorough,
-            abandons_slow_peers: kind == NetworkKind::Open,
+            abandons_slow_peers: !network.trusts_peers,
             substitutes: BTreeMap::new(),
             substitutions: VecDeque::new(),
             assigned: BTreeSet::new(),
@@ -203,7 +209,12 @@ impl<A: Address> AntiEntropy<A> {
     /// Compares the shared set with one peer, unless that is the `local` node.
     pub(crate) fn of_shared_set(local: NodeId, peer: Contact<A>) -> Self {
         let round = (peer.id != local).then(|| (peer, vec![Segment::SHARED]));
-        Self::new(NetworkKind::Cluster, vec![Vec::from_iter(round)], true)
+        // Only the members of a cluster have a shared set.
+        Self::new(
+            NetworkKind::Cluster.policy(),
+            vec![Vec::from_iter(round)],
+            true,
+        )
     }
 
     /// Lets each peer take until [`IDLE_TIMEOUT`], however fast the other peers are.
@@ -257,7 +268,7 @@ impl<A: Address> AntiEntropy<A> {
     /// In an open network, ends the sessions that have delivered no record for [`IDLE_TIMEOUT`].
     /// Call this every second.
     pub(crate) fn drop_idle(&mut self, now: Instant) {
-        if self.kind.is_trusted() {
+        if self.trusts_peers {
             return;
         }
 
@@ -290,8 +301,7 @@ impl<A: Address> AntiEntropy<A> {
     /// Whether the task has ended and fetched everything it could. In an open network, one
     /// completed session makes up for failed sessions, unless they had been delivering records.
     pub(crate) fn is_complete(&self) -> bool {
-        let is_covered =
-            self.kind == NetworkKind::Open && self.has_completed && !self.was_interrupted;
+        let is_covered = !self.trusts_peers && self.has_completed && !self.was_interrupted;
         self.sessions.is_empty() && (!self.has_failed || is_covered)
     }
 
@@ -314,7 +324,7 @@ impl<A: Address> AntiEntropy<A> {
     /// make up records without end.
     pub(crate) fn has_left_records_at_trusted_peer(&self) -> bool {
         let is_delivering = self.sessions.iter().any(|session| session.has_transferred);
-        self.kind.is_trusted() && (self.was_interrupted || is_delivering)
+        self.trusts_peers && (self.was_interrupted || is_delivering)
     }
 
     pub(crate) const fn has_lacked_space(&self) -> bool {
@@ -329,7 +339,7 @@ impl<A: Address> AntiEntropy<A> {
     /// Whether a trusted peer had more than twice the records of this node, and they are arriving.
     /// Writes that are in flight do not explain such a difference.
     pub(crate) fn was_far_behind(&self) -> bool {
-        self.kind.is_trusted() && self.has_accepted && sum(&self.surplus) > sum(&self.held)
+        self.trusts_peers && self.has_accepted && sum(&self.surplus) > sum(&self.held)
     }
 
     /// Returns the next peer to compare with and its segments, or `None` if no session should start
@@ -363,7 +373,7 @@ impl<A: Address> AntiEntropy<A> {
 
     /// Advances a session and returns its next action, or `None` if it is waiting or has ended.
     fn advance(&mut self, index: usize) -> Option<QueryAction<A>> {
-        let is_stranger = self.kind == NetworkKind::Open;
+        let is_stranger = !self.trusts_peers;
         let is_free = self.storing.is_none();
 
         loop {

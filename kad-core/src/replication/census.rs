@@ -31,13 +31,14 @@ use self::part::{Listing, Peer, Tally};
 use crate::id::prefix::Prefix;
 use crate::interface::outcome::ReplicaCensus;
 use crate::lookup::{Lookup, Step};
+use crate::network::NetworkPolicy;
 use crate::protocol::message::{Request, Response};
 use crate::protocol::summary::{Difference, Fingerprint, LISTED, Segment};
 use crate::record::{MAX_RECORD, ReplicaClass, Slot};
 use crate::rng::Rng;
 use crate::routing::holders;
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Contact, Event, NetworkKind, NodeId, QueryError, StoreOp, StoreReply};
+use crate::{Address, Contact, Event, NodeId, QueryError, StoreOp, StoreReply};
 
 /// The maximum number of segments in one COMPARE. The response has space to list the marks of 32
 /// segments.
@@ -75,7 +76,7 @@ pub(crate) struct CensusPolicy {
     pub(crate) goal: CensusGoal,
     pub(crate) k: usize,
     pub(crate) chunk_replicas: usize,
-    pub(crate) kind: NetworkKind,
+    pub(crate) network: NetworkPolicy,
     /// This node's id, if this node stores for others.
     pub(crate) holder_id: Option<NodeId>,
     /// The classes of the optional kinds that this node knows.
@@ -261,7 +262,7 @@ impl<A: Address> Census<A> {
     /// length of the region's prefix, the first k results are closer to every key of the region
     /// than any node that the lookup missed.
     fn may_miss_holders(&self, region: Prefix, lookup: &Lookup<A>) -> bool {
-        if !self.policy.is_leaving || !self.policy.kind.is_trusted() {
+        if !self.policy.is_leaving || !self.policy.network.trusts_peers {
             return false;
         }
 

@@ -13,11 +13,12 @@ use super::replicas::{Next, Payload, Replicas};
 use crate::id::prefix::Prefix;
 use crate::interface::input::UnreadValue;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, SybilDefence};
+use crate::network::NetworkPolicy;
 use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS, Request};
 use crate::record::ReplicaClass;
 use crate::routing::density::NetworkSize;
 use crate::routing::holders;
-use crate::{Address, Contact, Key, NetworkKind, NodeId, Verdict};
+use crate::{Address, Contact, Key, NodeId, Verdict};
 
 /// Limit on the bytes that one OFFER asks a node to fetch. They take two seconds at 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = MAX_RECORD_BYTES;
@@ -34,7 +35,7 @@ const MAX_FAILED_NODES: usize = 256;
 pub(crate) struct PlacementPolicy {
     pub(crate) k: usize,
     pub(crate) chunk_replicas: usize,
-    pub(crate) kind: NetworkKind,
+    pub(crate) network: NetworkPolicy,
     /// This node's id, if this node stores for others.
     pub(crate) holder_id: Option<NodeId>,
     /// The estimated size of the network, to detect Sybil clusters.
@@ -277,7 +278,7 @@ impl<A: Address> RegionPlacement<A> {
                 &self.nodes[node].contact,
                 others,
                 self.replicas(),
-                self.policy.kind,
+                self.policy.network.fault_domain,
             ),
             None => others.count() > self.replicas(),
         }
@@ -285,7 +286,7 @@ impl<A: Address> RegionPlacement<A> {
 
     /// Whether the records could still get all their replicas if one subnet dropped out.
     pub(super) fn has_spare_subnet(&self) -> bool {
-        holders::count(self.live_nodes(), self.policy.kind) > self.replicas()
+        holders::count(self.live_nodes(), self.policy.network.fault_domain) > self.replicas()
     }
 
     fn live_nodes(&self) -> impl Iterator<Item = &Contact<A>> + Clone {
@@ -377,9 +378,11 @@ impl<A: Address> RegionPlacement<A> {
             .chain(self.policy.holder_id.map(|id| (None, id, None)))
             .collect();
 
-        holders::sort(&mut nodes, self.policy.kind, |&(_, id, address)| {
-            (id.distance(key), address)
-        });
+        holders::sort(
+            &mut nodes,
+            self.policy.network.fault_domain,
+            |&(_, id, address)| (id.distance(key), address),
+        );
         nodes.into_iter().map(|(index, ..)| index).collect()
     }
 
@@ -460,7 +463,7 @@ impl<A: Address> RegionPlacement<A> {
     /// In an open network, late STOREs are not counted. Their bytes have already left the uplink,
     /// and counting them would let one slow subnet stall the writes to all other subnets.
     fn bytes_in_flight(&self) -> usize {
-        let is_open = self.policy.kind == NetworkKind::Open;
+        let is_open = !self.policy.network.trusts_peers;
         let mut bytes = 0;
         for node in &self.nodes {
             if is_open && node.is_late && node.contact.subnet().is_some() {

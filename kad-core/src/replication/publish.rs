@@ -38,8 +38,7 @@ use crate::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
 };
 use crate::{
-    Address, Contact, Duration, Event, Key, Kind, NetworkKind, NodeId, Record, StoreOp, StoreReply,
-    UnixTime,
+    Address, Contact, Duration, Event, Key, Kind, NodeId, Record, StoreOp, StoreReply, UnixTime,
 };
 
 /// Limit on the signed records per region that are reported to the application as expiring. The
@@ -213,7 +212,7 @@ impl<A: Address> Publish<A> {
 
     const fn new(origin: Origin, region: Prefix, state: State, policy: PlacementPolicy) -> Self {
         Self {
-            voters: Voters::new(policy.kind, policy.k),
+            voters: Voters::new(policy.network, policy.k),
             origin,
             wait: Wait::All,
             region,
@@ -418,7 +417,7 @@ impl<A: Address> Publish<A> {
         // A lease is written after its holders have answered, because their verdicts determine its
         // due time. A plain local replica has no due time and may be needed for the quorum, so it
         // can be written earlier.
-        let is_urgent = (self.wait != Wait::All || self.placement.policy.kind == NetworkKind::Open)
+        let is_urgent = (self.wait != Wait::All || !self.placement.policy.network.trusts_peers)
             && matches!(self.origin, Origin::Application { republish: false });
         let settled = records
             .filter(|(_, placed)| (is_urgent || placed.is_settled()) && self.must_write(placed));

@@ -22,12 +22,13 @@ use alloc::vec::Vec;
 
 use super::anti_entropy::{AntiEntropy, Assignment};
 use crate::id::prefix::Prefix;
+use crate::network::NetworkPolicy;
 use crate::protocol::summary::Segment;
 use crate::record::ReplicaClass;
 use crate::rng::Rng;
-use crate::routing::holders::{self, sort_holders};
+use crate::routing::holders::{self};
 use crate::routing::table::{ClosestScratch, RoutingTable};
-use crate::{Address, Contact, Key, NetworkKind, NodeId};
+use crate::{Address, Contact, Key, NodeId};
 
 /// The number of holders with which a repair compares each segment. Three allows for one holder
 /// that has no records and another that lies.
@@ -40,7 +41,7 @@ pub(crate) struct Planner<'a, A> {
     pub(crate) rng: &'a mut Rng,
     pub(crate) k: usize,
     pub(crate) chunk_replicas: usize,
-    pub(crate) kind: NetworkKind,
+    pub(crate) network: NetworkPolicy,
     pub(crate) optional_classes: &'a [ReplicaClass],
 }
 
@@ -50,7 +51,10 @@ impl<A: Address> Planner<'_, A> {
         let of_class = |replicas: ReplicaClass| {
             let prefixes = self
                 .table
-                .responsibilities(replicas.count(self.k, self.chunk_replicas), self.kind)
+                .responsibilities(
+                    replicas.count(self.k, self.chunk_replicas),
+                    self.network.fault_domain,
+                )
                 .into_iter();
             prefixes.map(move |prefix| Segment { replicas, prefix })
         };
@@ -66,11 +70,11 @@ impl<A: Address> Planner<'_, A> {
         let segments = self.responsibilities();
         let mut chosen = BTreeSet::new();
 
-        if self.kind.is_trusted() {
+        if self.network.trusts_peers {
             let neighbours = self.holders(self.table.local().to_key(), holders::reach(self.k));
             let segments = self.with_optional_kinds(segments);
             let round = neighbours.into_iter().map(|peer| (peer, segments.clone()));
-            return AntiEntropy::new(self.kind, vec![round.collect()], true);
+            return AntiEntropy::new(self.network, vec![round.collect()], true);
         }
 
         let count = REPAIR_PEERS.max(if thorough { self.k } else { 0 });
@@ -78,12 +82,12 @@ impl<A: Address> Planner<'_, A> {
         // up a whole round. That operator's answers alone must not end the repair, so the repair is
         // *wide*: it chooses among more holders, and does not stop after the first round.
         let contacts = self.table.contacts().map(|entry| entry.contact);
-        let is_wide = holders::count(contacts, self.kind) < self.table.len();
+        let is_wide = holders::count(contacts, self.network.fault_domain) < self.table.len();
 
         let rounds = (0..count)
             .map(|_| self.round(&segments, &mut chosen, is_wide))
             .collect();
-        AntiEntropy::new(self.kind, rounds, thorough || is_wide)
+        AntiEntropy::new(self.network, rounds, thorough || is_wide)
             .with_substitutes(self.substitutes(&segments))
     }
 
@@ -173,7 +177,7 @@ impl<A: Address> Planner<'_, A> {
             .closest_storing(key, holders::reach(self.k), self.scratch);
         let alive = closest.filter(|entry| entry.failures == 0);
         let mut nodes = alive.map(|entry| entry.contact.clone()).collect();
-        sort_holders(&mut nodes, key, self.kind);
+        holders::sort_contacts(&mut nodes, key, self.network.fault_domain);
         nodes.truncate(count);
         nodes
     }

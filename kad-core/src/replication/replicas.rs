@@ -22,14 +22,13 @@ use super::PlacementPolicy;
 use crate::interface::input::{Leased, UnreadValue};
 use crate::interface::outcome;
 use crate::lookup::Lookup;
+use crate::network::NetworkPolicy;
 use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered, StoreEntry};
 use crate::quorum::{Reason, Tally, Vote, Voters, write_quorum};
 use crate::record::{MAX_RECORD, ReplicaClass, Slot};
 use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
 use crate::task::NextRepublish;
-use crate::{
-    Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, UnixTime, Verdict,
-};
+use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, UnixTime, Verdict};
 
 /// The number of nodes that fetch a value from one source concurrently. By default, that is all
 /// other holders of a chunk.
@@ -139,7 +138,7 @@ impl Payload {
 pub(crate) struct Replicas<A> {
     key: Key,
     kind: Kind,
-    network: NetworkKind,
+    network: NetworkPolicy,
     /// Whether this node stores records for others.
     is_storing: bool,
     /// Whether the record is offered before it is sent.
@@ -221,7 +220,7 @@ impl<A: Address> Replicas<A> {
         Self {
             key: payload.key(),
             kind,
-            network: policy.kind,
+            network: policy.network,
             is_storing: policy.holder_id.is_some(),
             is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
             has_bytes,
@@ -394,7 +393,7 @@ impl<A: Address> Replicas<A> {
         }
 
         let newer = Vote::No(Reason::NewerVersion);
-        let tally = self.tally(&Voters::new(policy.kind, policy.k), None, true, |_| true);
+        let tally = self.tally(&Voters::new(policy.network, policy.k), None, true, |_| true);
         tally.votes(newer) > tally.votes(Vote::Yes) - usize::from(self.has_local_replica())
     }
 
@@ -527,14 +526,17 @@ impl<A: Address> Replicas<A> {
     fn competing_fetches(&self, subnet: Option<u64>) -> usize {
         let nodes = || self.in_flight(Sent::Holders).map(|replica| &replica.node);
         let own = nodes().filter(|node| node.subnet() == subnet).count();
-        own + holders::count(nodes().filter(|node| node.subnet() != subnet), self.network)
+        own + holders::count(
+            nodes().filter(|node| node.subnet() != subnet),
+            self.network.fault_domain,
+        )
     }
 
     /// If a node's first fetch failed and is worth retrying elsewhere, returns the subnet of the
     /// source that failed. A fetch from a slow source or from the node's own subnet is not retried.
     fn withholding_subnet(&self, replica: &Replica<A>) -> Option<u64> {
         let source = &self.get(replica.first_source?)?.node;
-        let may_retry = self.network == NetworkKind::Open
+        let may_retry = !self.network.trusts_peers
             && self.has_bytes
             && !self.is_slow_source(source)
             && source.subnet() != replica.node.subnet();
@@ -669,7 +671,7 @@ impl<A: Address> Replicas<A> {
                     .is_some_and(|replica| replica.sent == Sent::Holders)
         };
         let subnet = node.subnet();
-        if self.network != NetworkKind::Open || subnet.is_none() || !could_not_fetch(node.id) {
+        if !self.network.counts_subnets() || subnet.is_none() || !could_not_fetch(node.id) {
             return false;
         }
 
@@ -678,7 +680,10 @@ impl<A: Address> Replicas<A> {
                 && other.node.subnet() == subnet
                 && (other.sent == Sent::Record || could_not_fetch(other.node.id))
         });
-        let subnets = holders::count(self.live().map(|replica| &replica.node), self.network);
+        let subnets = holders::count(
+            self.live().map(|replica| &replica.node),
+            self.network.fault_domain,
+        );
         let elsewhere = self.live().filter(|other| {
             other.node.subnet() != subnet && (other.verdict.is_none() || other.is_stored())
         });

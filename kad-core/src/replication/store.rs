@@ -27,7 +27,7 @@ use crate::routing::holders;
 use crate::task::{
     InvalidResponse, LocalOp, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask,
 };
-use crate::{Address, Contact, Event, Key, NetworkKind, NodeId, StoreReply, Verdict};
+use crate::{Address, Contact, Event, Key, NodeId, StoreReply, Verdict};
 
 /// A request to send one version of a record to its holders.
 #[derive(Debug)]
@@ -123,7 +123,7 @@ impl<A: Address> StoreTask<A> {
             verifies_conflicts: false,
             client: None,
             is_contested: false,
-            voters: Voters::new(policy.kind, policy.k),
+            voters: Voters::new(policy.network, policy.k),
             knows_closest: false,
             has_all_seeds: false,
         }
@@ -286,7 +286,7 @@ impl<A: Address> StoreTask<A> {
     fn send_early(&mut self, lookup: &Lookup<A>) -> Option<QueryAction<A>> {
         // In an open network, one late peer must not keep a large value from all other holders.
         let uploads = self.is_offered()
-            && self.policy.kind == NetworkKind::Open
+            && !self.policy.network.trusts_peers
             && lookup.waits_only_for_late_peers();
         let is_near = lookup.has_converged() || lookup.waits_only_for_late_peers();
         if self.wait == Wait::All && !uploads || !is_near || self.suspects_cluster(lookup) {
@@ -337,12 +337,12 @@ impl<A: Address> StoreTask<A> {
             let key = lookup.target();
             let own = holder_id.distance(key);
             lookup.closest().filter(|other| *other < own).count() < self.wanted
-                || self.policy.kind == NetworkKind::Open
+                || self.policy.network.counts_subnets()
                     && holders::local_rank(
                         holder_id,
                         key,
                         lookup.candidates(),
-                        self.policy.kind,
+                        self.policy.network.fault_domain,
                         self.voters.subnets(),
                     ) < self.wanted
         })
@@ -355,7 +355,7 @@ impl<A: Address> StoreTask<A> {
                 id,
                 lookup.target(),
                 lookup.results(),
-                self.policy.kind,
+                self.policy.network.fault_domain,
                 self.voters.subnets(),
             ) < self.wanted
         })

@@ -23,6 +23,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::contact::{NARROW, WIDE, Width};
+use crate::network::FaultDomain;
 use crate::{Address, Contact, Distance, Key, NetworkKind, NodeId};
 
 /// The minimum number of subnets at which quorums count subnets instead of nodes. With four
@@ -34,7 +35,16 @@ pub(crate) const MIN_VOTING_SUBNETS: usize = 4;
 /// different IPv4 /16 and IPv6 /32 networks come before further subnets of the same network. A
 /// node without a public address is a subnet of its own.
 pub fn sort_holders<A: Address>(nodes: &mut Vec<Contact<A>>, key: Key, kind: NetworkKind) {
-    sort(nodes, kind, |node| {
+    sort_contacts(nodes, key, kind.policy().fault_domain);
+}
+
+/// [`sort_holders`] for a fault domain.
+pub(crate) fn sort_contacts<A: Address>(
+    nodes: &mut Vec<Contact<A>>,
+    key: Key,
+    domain: FaultDomain,
+) {
+    sort(nodes, domain, |node| {
         (node.id.distance(key), Some(&node.address))
     });
 }
@@ -50,11 +60,11 @@ pub(crate) const fn reach(k: usize) -> usize {
 /// from a plain sort by distance.
 pub(crate) fn sort<T, A: Address>(
     nodes: &mut Vec<T>,
-    kind: NetworkKind,
+    domain: FaultDomain,
     locate: impl Fn(&T) -> (Distance, Option<&A>),
 ) -> bool {
     nodes.sort_by_key(|node| locate(node).0);
-    if kind.is_trusted() {
+    if domain == FaultDomain::Node {
         return false;
     }
 
@@ -98,13 +108,12 @@ fn turns_of<A: Address>(addresses: &[Option<&A>]) -> Vec<(u32, u32)> {
     turns
 }
 
-/// The number of replicas that these nodes count as: one for each node in a trusted network,
-/// and one for each subnet in an open network.
+/// The number of replicas that these nodes count as: one for each fault domain.
 pub(crate) fn count<'a, A: Address + 'a>(
     nodes: impl Iterator<Item = &'a Contact<A>>,
-    kind: NetworkKind,
+    domain: FaultDomain,
 ) -> usize {
-    count_by(nodes, kind, NARROW)
+    count_by(nodes, domain, NARROW)
 }
 
 /// Whether `others` can hold `replicas` replicas without `peer`. In an open network, extra nodes in
@@ -113,29 +122,30 @@ pub(crate) fn can_replace<'a, A: Address + 'a>(
     peer: &Contact<A>,
     mut others: impl Iterator<Item = &'a Contact<A>> + Clone,
     replicas: usize,
-    kind: NetworkKind,
+    domain: FaultDomain,
 ) -> bool {
     others.clone().count() >= replicas
-        && (count(others.clone(), kind) >= replicas
+        && (count(others.clone(), domain) >= replicas
             || others.any(|other| other.subnet() == peer.subnet()))
 }
 
 /// Like [`count`], with one replica for each wide subnet.
 pub(crate) fn count_wide<'a, A: Address + 'a>(
     nodes: impl Iterator<Item = &'a Contact<A>>,
-    kind: NetworkKind,
+    domain: FaultDomain,
 ) -> usize {
-    count_by(nodes, kind, WIDE)
+    count_by(nodes, domain, WIDE)
 }
 
 fn count_by<'a, A: Address + 'a>(
     nodes: impl Iterator<Item = &'a Contact<A>>,
-    kind: NetworkKind,
+    domain: FaultDomain,
     width: Width,
 ) -> usize {
     let mut turns = Turns::default();
-    let counts =
-        |node: &&Contact<A>| kind.is_trusted() || turns.take(Some(&node.address), width) == 0;
+    let counts = |node: &&Contact<A>| {
+        domain == FaultDomain::Node || turns.take(Some(&node.address), width) == 0
+    };
     nodes.filter(counts).count()
 }
 
@@ -148,15 +158,15 @@ pub(crate) fn local_rank<A: Address>(
     local: NodeId,
     key: Key,
     peers: impl Iterator<Item = Contact<A>>,
-    kind: NetworkKind,
+    domain: FaultDomain,
     known_subnets: usize,
 ) -> usize {
     let peers: Vec<_> = peers.collect();
     let own = local.distance(key);
     let closer = peers.iter().filter(|peer| peer.id.distance(key) < own);
 
-    if count(peers.iter(), kind).max(known_subnets) + 1 >= MIN_VOTING_SUBNETS {
-        count(closer, kind)
+    if count(peers.iter(), domain).max(known_subnets) + 1 >= MIN_VOTING_SUBNETS {
+        count(closer, domain)
     } else {
         closer.count()
     }
@@ -220,8 +230,8 @@ mod tests {
             prop_assert_eq!(&sorted, &by_distance);
 
             let distinct = (0..6).filter(|subnet| subnets.contains(subnet)).count();
-            prop_assert_eq!(count(sorted.iter(), NetworkKind::Open), distinct);
-            prop_assert_eq!(count(sorted.iter(), NetworkKind::Cluster), subnets.len());
+            prop_assert_eq!(count(sorted.iter(), FaultDomain::Subnet), distinct);
+            prop_assert_eq!(count(sorted.iter(), FaultDomain::Node), subnets.len());
         }
     }
 
@@ -265,6 +275,6 @@ mod tests {
         let subnets: Vec<u8> = [0; 200].into_iter().chain(1..=4).collect();
         let mut sorted = nodes(&subnets);
         sort_holders(&mut sorted, Key::default(), NetworkKind::Open);
-        assert_eq!(count(sorted[..5].iter(), NetworkKind::Open), 5);
+        assert_eq!(count(sorted[..5].iter(), FaultDomain::Subnet), 5);
     }
 }

@@ -15,7 +15,7 @@ use crate::lookup::Lookup;
 use crate::protocol::message::Coverage;
 use crate::quorum::{Reason, Shortfall, Tally, Vote, majority, read_quorum};
 use crate::routing::holders;
-use crate::{Address, Kind, NetworkKind, NodeId, Read};
+use crate::{Address, Kind, NodeId, Read};
 
 /// Requests that a read sends beyond its quorum, so that slow and dead holders rarely delay it.
 const SPARE_REQUESTS: usize = 2;
@@ -158,7 +158,7 @@ impl<A: Address> FindValueTask<A> {
 
     /// Whether the network is a cluster in which each node is a holder of each record.
     fn has_strict_quorums(&self) -> bool {
-        self.policy.kind == NetworkKind::Cluster && self.voters.cluster_size <= self.policy.k
+        self.policy.network.counts_absent_nodes && self.voters.cluster_size <= self.policy.k
     }
 
     /// Whether the silent nodes are a majority of the nodes that have space for the record. Full
@@ -203,7 +203,7 @@ impl<A: Address> FindValueTask<A> {
         let tally = self.tally(lookup, Evidence::Any);
         match tally.votes(Vote::No(Reason::Undecided)) {
             0 => false,
-            1 => self.policy.kind.is_trusted() || tally.check_read(self.policy.quorum).is_err(),
+            1 => self.policy.network.trusts_peers || tally.check_read(self.policy.quorum).is_err(),
             _ => true,
         }
     }
@@ -213,7 +213,7 @@ impl<A: Address> FindValueTask<A> {
     pub(super) fn is_damaged(&self) -> bool {
         let mut of_peers = self.answers.values().map(|(_, coverage)| *coverage);
         self.local_answer == Some(Coverage::Damaged)
-            || self.policy.kind.is_trusted()
+            || self.policy.network.trusts_peers
                 && of_peers.any(|coverage| coverage == Coverage::Damaged)
     }
 
@@ -251,7 +251,7 @@ impl<A: Address> FindValueTask<A> {
             id,
             lookup.target(),
             lookup.candidates(),
-            self.policy.kind,
+            self.policy.network.fault_domain,
             self.voters.subnets(),
         );
         if rank < self.policy.k {

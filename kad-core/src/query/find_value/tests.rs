@@ -4,7 +4,7 @@ use alloc::vec;
 
 use super::*;
 use crate::lookup::LookupConfig;
-use crate::{Announcement, Key, Keypair, NetworkId, Parameters, Rules, UnixTime};
+use crate::{Announcement, Key, Keypair, NetworkId, NetworkKind, Parameters, Rules, UnixTime};
 
 /// A read of a node that stores nothing, and does not look beyond the k closest nodes.
 pub(crate) fn client_read<A: Address>(
@@ -18,14 +18,14 @@ pub(crate) fn client_read<A: Address>(
         coverage: Coverage::Full,
         quorum: None,
         k: 20,
-        kind: NetworkKind::Open,
+        network: NetworkKind::Open.policy(),
     };
     FindValueTask::new(
         request,
         read,
         defence,
         policy,
-        Voters::new(policy.kind, policy.k),
+        Voters::new(policy.network, policy.k),
     )
 }
 

@@ -4,7 +4,7 @@ use core::net::SocketAddr;
 use proptest::prelude::*;
 
 use super::*;
-use crate::RecordTypeId;
+use crate::{NetworkKind, RecordTypeId};
 
 const K: usize = 20;
 const SILENT: Vote = Vote::No(Reason::Unreachable);
@@ -24,7 +24,7 @@ fn tally_of(voters: &Voters, local: Option<Vote>, groups: &[(u8, usize, Vote)]) 
 }
 
 fn tally(network: NetworkKind, groups: &[(u8, usize, Vote)]) -> Tally {
-    tally_of(&Voters::new(network, K), Some(Vote::Yes), groups)
+    tally_of(&Voters::new(network.policy(), K), Some(Vote::Yes), groups)
 }
 
 fn error(tally: &Tally) -> alloc::string::String {
@@ -56,7 +56,7 @@ fn quorums_of_subnets_overlap_in_two_subnets_and_need_no_particular_subnet() {
 #[test]
 fn the_local_store_is_a_quorum_only_on_a_node_that_is_alone() {
     let no_store = [(0, 3, Vote::No(Reason::StoresNothing))];
-    let mut voters = Voters::new(NetworkKind::Private, K);
+    let mut voters = Voters::new(NetworkKind::Private.policy(), K);
     assert!(tally_of(&voters, Some(Vote::Yes), &no_store).has_write_quorum(None));
 
     voters.absence = Some(Reason::PeersLost);
@@ -91,7 +91,7 @@ fn peers_without_a_type_lower_the_quorum_only_if_the_lookup_reaches_all_peers() 
 
 #[test]
 fn the_absent_machines_of_a_cluster_count() {
-    let mut voters = Voters::new(NetworkKind::Cluster, K);
+    let mut voters = Voters::new(NetworkKind::Cluster.policy(), K);
     voters.cluster_size = 5;
     let minority = tally_of(&voters, Some(Vote::Yes), &[(0, 1, Vote::Yes)]);
     assert_eq!(
@@ -102,7 +102,7 @@ fn the_absent_machines_of_a_cluster_count() {
 
 #[test]
 fn a_silent_contact_that_is_not_a_machine_of_the_cluster_does_not_count() {
-    let mut voters = Voters::new(NetworkKind::Cluster, K);
+    let mut voters = Voters::new(NetworkKind::Cluster.policy(), K);
     voters.cluster_size = 3;
     let tally = tally_of(
         &voters,

@@ -59,7 +59,7 @@ fn sum(records: &[Record]) -> Fingerprint {
 /// verdicts from `verdict_of`. Returns the number of records requested from each peer.
 fn pulled(all: &[Record], verdict_of: impl Fn(usize) -> Verdict) -> [usize; 2] {
     let sessions = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
-    let mut task = AntiEntropy::new(NetworkKind::Open, vec![sessions.to_vec()], true);
+    let mut task = AntiEntropy::new(NetworkKind::Open.policy(), vec![sessions.to_vec()], true);
     let mut fetched = [0, 0];
     let mut put = 0;
     loop {
@@ -108,7 +108,11 @@ fn fetching_continues_for_as_long_as_a_peer_sends_records() {
     // Large records take one request each.
     let all = records(MAX_IDLE_REQUESTS as u64 + 500);
     let segment = Segment::from(Prefix::ALL);
-    let mut task = AntiEntropy::new(NetworkKind::Open, vec![vec![(LEFT, vec![segment])]], true);
+    let mut task = AntiEntropy::new(
+        NetworkKind::Open.policy(),
+        vec![vec![(LEFT, vec![segment])]],
+        true,
+    );
     let by_mark: BTreeMap<u128, &Record> =
         all.iter().map(|record| (record.mark(), record)).collect();
     let mut unlisted = marks(&all);
@@ -150,7 +154,7 @@ fn records_that_the_peer_has_replaced_since_its_listing_hide_no_other_records() 
     all.sort_unstable_by_key(|record| record.mark());
     let (replaced, held) = all.split_at(10);
     let round = vec![(LEFT, vec![Prefix::ALL.into()])];
-    let mut task = AntiEntropy::new(NetworkKind::Cluster, vec![round], true);
+    let mut task = AntiEntropy::new(NetworkKind::Cluster.policy(), vec![round], true);
     loop {
         match task.next(None, true) {
             QueryAction::Store(StoreOp::Summarize { .. }) => {
@@ -188,7 +192,11 @@ fn peers_that_report_differences_but_send_no_records_are_replaced() {
         let peer = Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), n);
         vec![(peer, vec![Prefix::ALL.into()])]
     };
-    let mut task = AntiEntropy::new(NetworkKind::Open, (1..=HONEST).map(round).collect(), true);
+    let mut task = AntiEntropy::new(
+        NetworkKind::Open.policy(),
+        (1..=HONEST).map(round).collect(),
+        true,
+    );
     let different = Fingerprint {
         count: 100,
         ..sum(&all)
@@ -242,7 +250,11 @@ fn a_repair_asks_the_next_peer_until_one_has_the_same_records() {
     };
     // The first of three peers that has the same records, if any.
     for (same, expected) in [(1, vec![1]), (2, vec![1, 2]), (4, vec![1, 2, 3])] {
-        let mut task = AntiEntropy::new(NetworkKind::Open, (1..4).map(round).collect(), false);
+        let mut task = AntiEntropy::new(
+            NetworkKind::Open.policy(),
+            (1..4).map(round).collect(),
+            false,
+        );
         let mut asked = Vec::new();
         loop {
             match task.next(None, true) {

@@ -17,9 +17,7 @@ use crate::quorum::majority;
 use crate::record::{ReplicaClass, Slot};
 use crate::routing::holders;
 use crate::task::QueryAction;
-use crate::{
-    Address, Contact, Key, Kind, NetworkKind, NodeId, Record, RecordError, StoreOp, Verdict,
-};
+use crate::{Address, Contact, Key, Kind, NodeId, Record, RecordError, StoreOp, Verdict};
 
 /// A storing node of a region.
 #[derive(Debug)]
@@ -86,9 +84,11 @@ pub(super) fn order<A: Address>(
         others.map(|(index, peer)| (Some(index), peer.contact.id, Some(&peer.contact.address)));
 
     let mut nodes: Vec<_> = others.chain(own).collect();
-    holders::sort(&mut nodes, policy.kind, |&(_, id, address)| {
-        (id.distance(key), address)
-    });
+    holders::sort(
+        &mut nodes,
+        policy.network.fault_domain,
+        |&(_, id, address)| (id.distance(key), address),
+    );
     nodes.into_iter().map(|(index, ..)| index).collect()
 }
 
@@ -147,17 +147,16 @@ impl Tally {
             .iter()
             .filter(|node| node.is_none_or(|peer| !peers[peer].has_failed))
             .count();
-        let is_short = match policy.kind {
-            NetworkKind::Private => missing > 0,
-            NetworkKind::Cluster if policy.is_leaving => missing > 0,
+        let is_short = if !policy.network.lists_storing_nodes {
+            // With constant churn a few replicas are always missing, so a majority is enough.
+            nodes - missing < majority(nodes)
+        } else if policy.network.counts_absent_nodes && !policy.is_leaving {
             // An unreachable node counts as a missing replica, unless there are enough other nodes
             // to fill the replica set.
-            NetworkKind::Cluster => {
-                missing > 0
-                    || nodes < replicas && !policy.storing_nodes.iter().copied().all(is_answering)
-            }
-            // With constant churn a few replicas are always missing, so a majority is enough.
-            NetworkKind::Open => nodes - missing < majority(nodes),
+            missing > 0
+                || nodes < replicas && !policy.storing_nodes.iter().copied().all(is_answering)
+        } else {
+            missing > 0
         };
 
         Self {

@@ -8,7 +8,7 @@ use super::*;
 use crate::lookup::{LookupConfig, Step};
 use crate::quorum::Voters;
 use crate::rng::Rng;
-use crate::{NetworkId, Parameters, Record, Rules, UnixTime};
+use crate::{NetworkId, NetworkKind, Parameters, Record, Rules, UnixTime};
 
 const K: usize = 4;
 
@@ -28,7 +28,7 @@ fn placement(seed: u64, nodes: usize, holder_id: bool) -> RegionPlacement<u32> {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
         k: K,
-        kind: NetworkKind::Open,
+        network: NetworkKind::Open.policy(),
         holder_id: holder_id.then(&mut id),
         network_size: None,
         bytes_in_flight: usize::MAX,
@@ -127,7 +127,7 @@ proptest! {
         }
         prop_assert!(is_settled(&placement));
         for placed in &placement.records {
-            let mut asked = placed.replicas.outcome(false, &Voters::new(NetworkKind::Open, K), None, true).holders;
+            let mut asked = placed.replicas.outcome(false, &Voters::new(NetworkKind::Open.policy(), K), None, true).holders;
             let key = placed.payload.key();
             let living = (0..nodes).filter(|&node| abilities[node].0).count();
             prop_assert_eq!(asked.len(), living.min(K));
@@ -177,7 +177,7 @@ proptest! {
             .filter(|(address, _)| !dead[*address as usize])
             .collect();
         for placed in &placement.records {
-            let asked = placed.replicas.outcome(false, &Voters::new(NetworkKind::Open, K), None, true).holders;
+            let asked = placed.replicas.outcome(false, &Voters::new(NetworkKind::Open.policy(), K), None, true).holders;
             let key = placed.payload.key();
             let mut closest = living.clone();
             closest.sort_by_key(|(_, id)| id.distance(key));
@@ -203,7 +203,7 @@ fn a_region_with_more_nodes_than_the_lookup_found_is_narrowed_to_its_target() {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
         k: K,
-        kind: NetworkKind::Open,
+        network: NetworkKind::Open.policy(),
         holder_id: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
@@ -261,7 +261,7 @@ fn each_node_has_one_store_in_flight_and_its_late_response_counts() {
     let replies = |index: usize| {
         placement.records[index].replicas.outcome(
             false,
-            &Voters::new(NetworkKind::Open, K),
+            &Voters::new(NetworkKind::Open.policy(), K),
             None,
             true,
         )

@@ -29,7 +29,7 @@ fn task(records: Vec<Record>, republish: bool) -> Publish<u32> {
     let policy = PlacementPolicy {
         chunk_replicas: 5,
         k: K,
-        kind: crate::NetworkKind::Open,
+        network: crate::NetworkKind::Open.policy(),
         holder_id: None,
         network_size: None,
         bytes_in_flight: usize::MAX,

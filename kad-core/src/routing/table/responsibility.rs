@@ -14,10 +14,11 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use super::{RoutingTable, TableEntry};
+use crate::Address;
 use crate::contact::{NARROW, WIDE};
 use crate::id::prefix::{MAX_PREFIX_BITS, Prefix};
+use crate::network::FaultDomain;
 use crate::routing::holders;
-use crate::{Address, NetworkKind};
 
 /// The most prefixes that describe the responsibility of a node. Among a million nodes there are
 /// about five, rarely twenty. Beyond, the smallest are included whole, although this node is
@@ -27,9 +28,9 @@ pub(crate) const MAX_RESPONSIBILITIES: usize = 48;
 impl<A: Address> RoutingTable<A> {
     /// The disjoint prefixes that this node is responsible for, largest first. A node is
     /// responsible for a key if fewer than k storing contacts precede it in the order of holders.
-    pub(crate) fn responsibilities(&self, k: usize, kind: NetworkKind) -> Vec<Prefix> {
+    pub(crate) fn responsibilities(&self, k: usize, domain: FaultDomain) -> Vec<Prefix> {
         let own = self.local.to_key().to_limbs()[0];
-        let (large_subnets, turns) = self.large_subnets(k, kind);
+        let (large_subnets, turns) = self.large_subnets(k, domain);
 
         // Only the first `turns` contacts of a subnet can precede this node. `later` counts the
         // contacts beyond that limit, among those that are closer than this node to every key of
@@ -96,10 +97,10 @@ impl<A: Address> RoutingTable<A> {
 
     /// The subnets with more contacts than turns, each as the buckets of its contacts, and
     /// the number of turns that it takes to place k replicas.
-    fn large_subnets(&self, k: usize, kind: NetworkKind) -> (Vec<Vec<u32>>, usize) {
+    fn large_subnets(&self, k: usize, domain: FaultDomain) -> (Vec<Vec<u32>>, usize) {
         // With k wide subnets, none of them gets a second replica.
         let storing = self.contacts().filter(|entry| entry.stores);
-        let width = if holders::count_wide(storing.map(|entry| entry.contact), kind) >= k {
+        let width = if holders::count_wide(storing.map(|entry| entry.contact), domain) >= k {
             WIDE
         } else {
             NARROW
@@ -113,7 +114,7 @@ impl<A: Address> RoutingTable<A> {
                 .contact
                 .address
                 .subnets()
-                .filter(|_| kind == NetworkKind::Open)
+                .filter(|_| domain == FaultDomain::Subnet)
             {
                 Some(subnet) => subnets.entry(width(&subnet)).or_default().push(bucket),
                 None => ungrouped += 1,

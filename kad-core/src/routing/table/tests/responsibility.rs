@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
+use crate::network::FaultDomain;
 use crate::rng::Rng;
 use crate::routing::table::responsibility::MAX_RESPONSIBILITIES;
 use crate::routing::table::{RoutingTable, TableConfig};
@@ -37,7 +38,7 @@ proptest! {
         seed: u64, nodes in 0usize..400, k in 1usize..24,
     ) {
         let (table, ids, mut rng) = table(seed, nodes, k);
-        let found = table.responsibilities(k, crate::NetworkKind::Open);
+        let found = table.responsibilities(k, FaultDomain::Subnet);
         prop_assert!(found.len() <= MAX_RESPONSIBILITIES);
         let own = table.local().to_key();
         for _ in 0..300 {
@@ -59,7 +60,7 @@ proptest! {
 fn with_k_20_responsibilities_stay_below_their_limit() {
     for seed in 0..200 {
         let (table, ..) = table(seed, 2_000, 20);
-        let found = table.responsibilities(20, crate::NetworkKind::Open);
+        let found = table.responsibilities(20, FaultDomain::Subnet);
         assert!(
             found.len() < MAX_RESPONSIBILITIES,
             "seed {seed}: {}",
@@ -72,11 +73,11 @@ fn with_k_20_responsibilities_stay_below_their_limit() {
 fn responsibilities_cover_the_own_id_and_in_a_small_network_all_keys() {
     let (few, ..) = table(1, 19, 20);
     assert_eq!(
-        few.responsibilities(20, crate::NetworkKind::Open),
+        few.responsibilities(20, FaultDomain::Subnet),
         [crate::id::prefix::Prefix::ALL]
     );
     let (many, ..) = table(2, 20_000, 20);
-    let found = many.responsibilities(20, crate::NetworkKind::Open);
+    let found = many.responsibilities(20, FaultDomain::Subnet);
     let own = many.local().to_key();
     assert!(found.iter().any(|prefix| prefix.contains(own)), "{found:?}");
 }

@@ -1,0 +1,75 @@
+//! The rules that differ between the kinds of network. Only [`NetworkKind::policy`] tells the kinds
+//! apart; all other code asks for the rule that it needs.
+
+use super::NetworkKind;
+
+/// The rules of one kind of network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the rules are independent")]
+pub(crate) struct NetworkPolicy {
+    /// What gets one vote in a quorum, and what replicas are spread across.
+    pub(crate) fault_domain: FaultDomain,
+    /// Whether peers are believed without proof, and are waited for if they are slow. A stranger may
+    /// make up records, clocks and damage, and may delay its answers on purpose.
+    pub(crate) trusts_peers: bool,
+    /// Whether each subnet gets only a share of the work that this node does for others.
+    pub(crate) has_quotas: bool,
+    /// Whether a node keeps a list of the storing nodes, and pings them.
+    pub(crate) lists_storing_nodes: bool,
+    /// Whether a listed node counts for quorums while it does not answer.
+    pub(crate) counts_absent_nodes: bool,
+    /// Whether holders accept new key-value pairs that never expire.
+    pub(crate) keeps_pairs: bool,
+}
+
+/// The nodes that may fail or lie together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FaultDomain {
+    /// Each node on its own.
+    Node,
+    /// The nodes of an IPv4 /24 or IPv6 /48, as one attacker can run any number of them.
+    Subnet,
+}
+
+impl NetworkKind {
+    pub(crate) const fn policy(self) -> NetworkPolicy {
+        match self {
+            Self::Cluster => NetworkPolicy {
+                fault_domain: FaultDomain::Node,
+                trusts_peers: true,
+                has_quotas: false,
+                lists_storing_nodes: true,
+                counts_absent_nodes: true,
+                keeps_pairs: true,
+            },
+            Self::Private => NetworkPolicy {
+                fault_domain: FaultDomain::Node,
+                trusts_peers: true,
+                has_quotas: false,
+                lists_storing_nodes: true,
+                counts_absent_nodes: false,
+                keeps_pairs: false,
+            },
+            Self::Open => NetworkPolicy {
+                fault_domain: FaultDomain::Subnet,
+                trusts_peers: false,
+                has_quotas: true,
+                lists_storing_nodes: false,
+                counts_absent_nodes: false,
+                keeps_pairs: false,
+            },
+        }
+    }
+}
+
+impl NetworkPolicy {
+    /// Whether the nodes of a subnet count as one.
+    pub(crate) const fn counts_subnets(self) -> bool {
+        matches!(self.fault_domain, FaultDomain::Subnet)
+    }
+
+    /// Whether a listed node counts only while it answers.
+    pub(crate) const fn forgets_absent_nodes(self) -> bool {
+        self.lists_storing_nodes && !self.counts_absent_nodes
+    }
+}
