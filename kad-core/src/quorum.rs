@@ -38,21 +38,30 @@
 //!
 //! Quorums are sloppy: the next closest nodes replace absent nodes. So both sides of a partition
 //! may reach a quorum, except in a cluster of at most k nodes.
+//!
+//! # Source files
+//!
+//! | file | content |
+//! |---|---|
+//! | `tally.rs`, `membership.rs` | which nodes vote, and the count of their votes |
+//! | `sizes.rs` | N, W and R |
+//! | `decide.rs` | whether the votes are enough |
+//! | `count.rs`, `cause.rs` | the result, as applications see it |
 
 mod cause;
 mod count;
+mod decide;
 pub(crate) mod membership;
+mod sizes;
 mod tally;
 
 pub use self::cause::{Cause, Reason};
 pub use self::count::{ReplicaCount, Shortfall};
+pub(crate) use self::decide::{Decision, Goal, Objections, WriteGoal, decide};
+pub(crate) use self::sizes::{Quorums, majority};
 #[cfg(feature = "tracing")]
 pub(crate) use self::tally::summary::Summary;
-pub(crate) use self::tally::{Tally, Vote, Voters};
-
-/// The minimum R in a large network, unless N is smaller. With fewer answers, a few faulty holders
-/// could decide a read.
-const MIN_READ_QUORUM: usize = 6;
+pub(crate) use self::tally::{Poll, Tally, Vote, Voters};
 
 /// The acknowledgements for which a [`Command::Store`](crate::Command::Store) waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,32 +81,4 @@ impl Wait {
             Self::Quorum | Self::All => None,
         }
     }
-
-    /// Whether a write has enough acknowledgements to return. A blind write has skipped reading the
-    /// current version, so its acknowledgements must also form a read quorum.
-    pub(crate) fn is_met(self, tally: &Tally, is_blind: bool) -> bool {
-        match self {
-            Self::Quorum => tally.has_write_quorum(None),
-            Self::Replicas(replicas) => {
-                let is_newest = !tally.may_be_dominated() && tally.check_read(None).is_ok();
-                tally.has_write_quorum(Some(replicas)) && (is_newest || !is_blind)
-            }
-            Self::All => false,
-        }
-    }
-}
-
-pub(crate) const fn majority(replication_factor: usize) -> usize {
-    replication_factor / 2 + 1
-}
-
-/// W in a large network: three quarters of the holders, as in Optimistic Provide of IPFS.
-pub(crate) const fn write_quorum(replication_factor: usize) -> usize {
-    (3 * replication_factor).div_ceil(4)
-}
-
-/// R in a large network.
-pub(crate) fn read_quorum(replication_factor: usize) -> usize {
-    let overlap = replication_factor + 1 - write_quorum(replication_factor);
-    overlap.max(MIN_READ_QUORUM).min(replication_factor)
 }

@@ -113,9 +113,9 @@ impl<A> Batch<A> {
 const fn bulk_options(write: &Write) -> BulkWrite {
     BulkWrite {
         republish: write.republish,
-        wait: write.wait,
+        wait: write.goal.wait,
         quorum: write.quorum,
-        is_blind: write.is_blind,
+        is_blind: write.goal.is_blind,
     }
 }
 

@@ -23,6 +23,7 @@ use crate::query::requests::{OFFER_TIMEOUT, RequestEnd, RequestState};
 use crate::query::{
     Bootstrap, CallTask, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, Task,
 };
+use crate::quorum::WriteGoal;
 use crate::replication::replicas::Payload;
 use crate::replication::{
     AntiEntropy, BulkWrite, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish, StoreReason,
@@ -142,10 +143,8 @@ impl<A: Address> Kademlia<A> {
                         record,
                         expected,
                         republish,
-                        wait,
+                        goal: WriteGoal::new(wait),
                         quorum: wait.replicas(),
-                        is_blind: false,
-                        verifies_conflicts: false,
                         client: None,
                     },
                 );

@@ -40,7 +40,7 @@ use crate::interface::input::Approval;
 use crate::interface::outcome::{Found, Stored, Written};
 use crate::interface::output::Check;
 use crate::limits::source::Source;
-use crate::quorum::{Reason, Shortfall, Wait, majority};
+use crate::quorum::{Objections, Reason, Shortfall, Wait, WriteGoal, majority};
 use crate::record::{
     CLOCK_TOLERANCE, MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, Slot, is_republishable,
     next_version_number, precedence,
@@ -557,14 +557,22 @@ impl<A: Address> Put<A> {
             options.quorum.map_or(Wait::Quorum, Wait::Replicas)
         };
 
+        let objections = if self.record.kind().has_one_version() && !self.has_false_report {
+            Objections::One
+        } else {
+            Objections::Majority
+        };
+
         let write = Write {
             record: self.record.clone(),
             expected: options.expected,
             republish: self.republishes(),
-            wait,
+            goal: WriteGoal {
+                wait,
+                is_blind: self.is_blind,
+                objections,
+            },
             quorum: options.quorum,
-            is_blind: self.is_blind,
-            verifies_conflicts: self.record.kind().has_one_version() && !self.has_false_report,
             client: options.client,
         };
         self.wait(State::Sending, Action::Send(write))

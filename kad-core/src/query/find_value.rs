@@ -14,7 +14,7 @@ use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step, SybilDefence};
 use crate::network::NetworkPolicy;
 use crate::protocol::message::{Coverage, FindValue, Found, MAX_RECORDS, Request, Response, Want};
-use crate::quorum::{Voters, read_quorum};
+use crate::quorum::{Quorums, Voters};
 use crate::routing::holders;
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
@@ -61,6 +61,13 @@ pub(crate) struct ReadPolicy {
     pub(crate) quorum: Option<usize>,
     pub(crate) k: usize,
     pub(crate) network: NetworkPolicy,
+}
+
+impl ReadPolicy {
+    /// The quorums in a large network.
+    fn quorums(&self) -> Quorums {
+        Quorums::of_large_network(self.k)
+    }
 }
 
 /// The newest version of a record, and the holders that have sent an older version.
@@ -314,7 +321,10 @@ impl<A: Address> FindValueTask<A> {
             && self.policy.quorum.is_none()
             && self.has_quorum_of_holders(lookup);
 
-        let needed = read_quorum(self.policy.k)
+        let needed = self
+            .policy
+            .quorums()
+            .read
             .min(self.holders.len())
             .max(self.unfinished.len().min(1));
         !self.has_overflow()
@@ -326,7 +336,7 @@ impl<A: Address> FindValueTask<A> {
     /// more than half of the k closest nodes, and too few holders have answered.
     fn may_have_missed_a_write(&self, lookup: &Lookup<A>) -> bool {
         if !self.request.kind.has_subkeys()
-            || self.finished_holders().count() >= read_quorum(self.policy.k)
+            || self.finished_holders().count() >= self.policy.quorums().read
         {
             return false;
         }

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use super::{Cause, Reason, majority};
+use super::{Cause, Quorums, Reason, majority};
 
 /// How many replicas of a record a write has stored, and why any are missing.
 ///
@@ -124,7 +124,8 @@ impl ReplicaCount {
         self.subnets = self.subnets.map(|subnets| subnets + usize::from(newer));
         self.refusing -= newer;
 
-        self.is_majority_only &= self.counted() < super::write_quorum(self.replication_factor);
+        let quorums = Quorums::of_large_network(self.replication_factor);
+        self.is_majority_only &= self.counted() < quorums.write;
         self.cause
             .take_if(|cause| cause.reason == super::Reason::NewerVersion);
     }

@@ -2,7 +2,7 @@
 //!
 //! A query tracks the nodes that count for its quorum in [`Voters`]. To check its progress, it
 //! opens a [`Poll`], casts the votes received so far, and turns the poll into a [`Tally`]. This is
-//! the only place that derives N, W and R, and that reduces the nodes of a subnet to one vote.
+//! the only place that reduces the nodes of a subnet to one vote.
 
 #[cfg(feature = "tracing")]
 pub(super) mod summary;
@@ -10,7 +10,7 @@ pub(super) mod summary;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::{Cause, Reason, ReplicaCount, Shortfall, majority, read_quorum, write_quorum};
+use super::{Cause, Quorums, Reason, ReplicaCount};
 use crate::limits::source::Source;
 use crate::network::NetworkPolicy;
 use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
@@ -352,77 +352,23 @@ impl Tally {
         count(&self.votes, vote)
     }
 
+    /// The number of nodes that have answered so, whatever their subnets.
+    pub(super) fn nodes(&self, vote: Vote) -> usize {
+        count(&self.nodes, vote)
+    }
+
+    pub(crate) fn quorums(&self) -> Quorums {
+        let quorums = Quorums::new(self.storing, self.configured);
+        if self.counts_subnets && self.kind != Kind::Immutable {
+            quorums.with_second_overlap()
+        } else {
+            quorums
+        }
+    }
+
     /// Whether a single subnet of an open network has several votes, and so may be a quorum.
     pub(crate) const fn may_be_dominated(&self) -> bool {
         self.has_shared_subnets && !self.counts_subnets
-    }
-
-    /// The replication factor, N.
-    pub(crate) fn replication_factor(&self) -> usize {
-        self.storing.min(self.configured).max(1)
-    }
-
-    /// The read quorum, R.
-    fn read_quorum(&self) -> usize {
-        if self.storing > self.configured {
-            read_quorum(self.replication_factor())
-        } else {
-            majority(self.replication_factor())
-        }
-    }
-
-    /// The write quorum, W.
-    fn write_quorum(&self) -> usize {
-        let holders = self.replication_factor();
-        let quorum = if self.storing > self.configured {
-            write_quorum(holders)
-        } else {
-            majority(holders)
-        };
-
-        // A hostile subnet may acknowledge a version and then serve its predecessor. Require R + W
-        // >= N + 2, so that reads and writes overlap in a second subnet.
-        if self.counts_subnets && self.kind != Kind::Immutable {
-            (holders + 2 - self.read_quorum()).clamp(quorum, holders)
-        } else {
-            quorum
-        }
-    }
-
-    /// Whether a write can return: it has `quorum` replicas, or by default W votes.
-    pub(crate) fn has_write_quorum(&self, quorum: Option<usize>) -> bool {
-        // Routing tables admit few contacts per subnet, so a shared subnet may have more nodes than
-        // this node knows. Use the write quorum of a large network, capped at N.
-        let default = if self.may_be_dominated() {
-            write_quorum(self.configured).min(self.replication_factor())
-        } else {
-            self.write_quorum()
-        };
-        self.replica_count().check_against(quorum, default).is_ok()
-    }
-
-    /// Whether a write would have a majority of N, and at least `quorum` replicas if that is set,
-    /// after `further` more acknowledgements.
-    pub(crate) fn has_majority(&self, quorum: Option<usize>, further: usize) -> bool {
-        self.votes(Vote::Yes) + further >= majority(self.replication_factor())
-            && count(&self.nodes, Vote::Yes) + further >= quorum.unwrap_or(0)
-    }
-
-    /// Whether W voters have the version of a write or a newer version.
-    pub(crate) fn has_quorum_with_newer_versions(&self) -> bool {
-        let votes = self.votes(Vote::Yes) + self.votes(Vote::No(Reason::NewerVersion));
-        !self.may_be_dominated() && votes >= self.write_quorum()
-    }
-
-    /// Checks whether a read is confirmed: it has `quorum` answers, or by default R votes.
-    pub(crate) fn check_read(&self, quorum: Option<usize>) -> Result<(), Shortfall> {
-        let checked = self
-            .replica_count()
-            .check_against(quorum, self.read_quorum());
-        checked.map_err(|shortfall| Shortfall {
-            is_read: true,
-            ..shortfall
-        })
     }
 
     /// Summarizes the votes for the application.
@@ -450,8 +396,9 @@ impl Tally {
 
         // There can be more voters than replicas, so report pending and unreachable nodes only up
         // to the number of missing replicas.
+        let quorums = self.quorums();
         let counted = self.votes(Vote::Yes);
-        let missing = self.replication_factor().saturating_sub(counted);
+        let missing = quorums.holders.saturating_sub(counted);
         let pending = if self.has_ended {
             0
         } else {
@@ -462,8 +409,8 @@ impl Tally {
             replicas: count(&self.nodes, Vote::Yes),
             subnets: self.counts_subnets.then_some(counted),
             configured: self.configured,
-            replication_factor: self.replication_factor(),
-            is_majority_only: self.has_ended && counted < self.write_quorum(),
+            replication_factor: quorums.holders,
+            is_majority_only: self.has_ended && counted < quorums.write,
             pending: saturate(pending),
             full: saturate(full),
             key_full: saturate(key_full),

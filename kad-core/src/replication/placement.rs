@@ -59,9 +59,9 @@ pub(super) struct RegionPlacement<A> {
     pub(super) policy: PlacementPolicy,
     /// The prefix of the keys whose k closest nodes are known.
     pub(super) known: Prefix,
-    /// [`Write::is_blind`](crate::operation::Write::is_blind).
+    /// [`WriteGoal::is_blind`](crate::quorum::WriteGoal::is_blind).
     pub(super) is_blind: bool,
-    /// [`Write::quorum`](crate::operation::Write::quorum).
+    /// [`Write::quorum`](super::Write::quorum).
     pub(super) quorum: Option<usize>,
     nodes: Vec<Recipient<A>>,
     pub(super) records: Vec<PlacedRecord<A>>,

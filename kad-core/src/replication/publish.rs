@@ -32,7 +32,7 @@ use crate::interface::output::Due;
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{MAX_RECORDS, Response};
-use crate::quorum::{Voters, Wait};
+use crate::quorum::{Goal, Voters, Wait, WriteGoal, decide};
 use crate::record::Slot;
 use crate::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
@@ -258,6 +258,10 @@ impl<A: Address> Publish<A> {
             return false;
         }
 
+        let goal = WriteGoal {
+            is_blind: self.placement.is_blind,
+            ..WriteGoal::new(self.wait)
+        };
         self.placement
             .records
             .iter()
@@ -268,7 +272,7 @@ impl<A: Address> Publish<A> {
                     let tally = placed
                         .replicas
                         .tally(&self.voters, Some(lookup), false, |_| true);
-                    self.wait.is_met(&tally, self.placement.is_blind)
+                    decide(&tally, Goal::Return(goal)).is_met()
                 }
             })
     }
@@ -292,10 +296,9 @@ impl<A: Address> Publish<A> {
         records()
             .filter(|placed| !placed.replicas.is_settled())
             .all(|placed| {
-                let tally = placed
+                placed
                     .replicas
-                    .tally(&self.voters, Some(lookup), true, |_| true);
-                tally.has_majority(self.placement.quorum, 0)
+                    .has_majority(&self.voters, lookup, self.placement.quorum, false)
             })
     }
 

@@ -24,7 +24,7 @@ use crate::interface::outcome;
 use crate::lookup::Lookup;
 use crate::network::NetworkPolicy;
 use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered, StoreEntry};
-use crate::quorum::{Reason, Tally, Vote, Voters, write_quorum};
+use crate::quorum::{Goal, Poll, Quorums, Reason, Tally, Vote, Voters, decide};
 use crate::record::{MAX_RECORD, ReplicaClass, Slot};
 use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
 use crate::task::NextRepublish;
@@ -340,6 +340,33 @@ impl<A: Address> Replicas<A> {
         has_ended: bool,
         is_holder: impl Fn(NodeId) -> bool,
     ) -> Tally {
+        self.poll(voters, lookup, is_holder)
+            .tally(self.kind, self.target, has_ended)
+    }
+
+    /// Whether a write can stop waiting for slow holders: a majority has acknowledged it, and at least
+    /// `quorum` nodes. With `counts_local`, assumes that the outstanding local write succeeds.
+    pub(crate) fn has_majority(
+        &self,
+        voters: &Voters,
+        lookup: &Lookup<A>,
+        quorum: Option<usize>,
+        counts_local: bool,
+    ) -> bool {
+        let mut poll = self.poll(voters, Some(lookup), |_| true);
+        if counts_local {
+            poll.local = Some(Vote::Yes);
+        }
+        let tally = poll.tally(self.kind, self.target, true);
+        decide(&tally, Goal::Majority { replicas: quorum }).is_met()
+    }
+
+    fn poll<'a>(
+        &self,
+        voters: &'a Voters,
+        lookup: Option<&Lookup<A>>,
+        is_holder: impl Fn(NodeId) -> bool,
+    ) -> Poll<'a> {
         let candidates = lookup.into_iter().flat_map(Lookup::candidates);
         let mut poll = voters.poll(self.key, candidates);
         for (node, verdict) in self.verdicts() {
@@ -352,7 +379,7 @@ impl<A: Address> Replicas<A> {
             let verdict = self.local_verdict.filter(|_| self.is_local_holder);
             poll.local = Some(verdict.map_or(Vote::Pending, Vote::from));
         }
-        poll.tally(self.kind, self.target, has_ended)
+        poll
     }
 
     /// Decides when a leased record is republished next. It is retried soon if it is outdated or if
@@ -363,7 +390,8 @@ impl<A: Address> Replicas<A> {
             .verdicts()
             .filter(|(_, verdict)| verdict.declines_key())
             .count();
-        let needed = write_quorum(self.target).min(self.replicas.len() - declined);
+        let quorums = Quorums::of_large_network(self.target);
+        let needed = quorums.write.min(self.replicas.len() - declined);
         let lasting = self
             .verdicts()
             .filter(|(_, verdict)| !is_temporary(*verdict));

@@ -21,7 +21,7 @@ use crate::interface::outcome::Stored;
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step, SybilDefence};
 use crate::protocol::message::{Request, Response, StoreEntry};
-use crate::quorum::{Reason, Vote, Voters, Wait, majority};
+use crate::quorum::{Decision, Goal, Voters, Wait, WriteGoal, decide};
 use crate::record::{Kind, Record, Slot};
 use crate::routing::holders;
 use crate::task::{
@@ -35,15 +35,9 @@ pub(crate) struct Write {
     pub(crate) record: Record,
     pub(crate) expected: Option<u64>,
     pub(crate) republish: bool,
-    pub(crate) wait: Wait,
-    /// The caller's explicit quorum. Separate from `wait`, because [`Wait::All`] carries no number.
+    pub(crate) goal: WriteGoal,
+    /// The caller's explicit quorum. Separate from `goal`, because [`Wait::All`] carries no number.
     pub(crate) quorum: Option<usize>,
-    /// Whether the record is a key-value pair whose predecessor was not read.
-    pub(crate) is_blind: bool,
-    /// Whether the writer verifies reports of a newer version by reading it. If so, the query can
-    /// return once acknowledgements and reports together reach the write quorum, even if there is
-    /// only one report.
-    pub(crate) verifies_conflicts: bool,
     /// [`PutOptions::client`](crate::operation::PutOptions::client).
     pub(crate) client: Option<Source>,
 }
@@ -65,13 +59,9 @@ pub(crate) struct StoreTask<A> {
     /// Nodes that get the record without a lookup.
     recipients: Vec<Contact<A>>,
     /// When the application gets its result.
-    wait: Wait,
+    goal: WriteGoal,
     /// [`Write::quorum`].
     quorum: Option<usize>,
-    /// [`Write::is_blind`].
-    is_blind: bool,
-    /// [`Write::verifies_conflicts`].
-    verifies_conflicts: bool,
     /// [`Write::client`].
     client: Option<Source>,
     /// Whether the write returned before reaching its quorum because holders reported a newer
@@ -117,10 +107,8 @@ impl<A: Address> StoreTask<A> {
             policy: *policy,
             wanted,
             recipients: Vec::new(),
-            wait: Wait::All,
+            goal: WriteGoal::new(Wait::All),
             quorum: None,
-            is_blind: false,
-            verifies_conflicts: false,
             client: None,
             is_contested: false,
             voters: Voters::new(policy.network, policy.k),
@@ -135,10 +123,8 @@ impl<A: Address> StoreTask<A> {
             republish: write.republish,
         };
         Self {
-            wait: write.wait,
+            goal: write.goal,
             quorum: write.quorum,
-            is_blind: write.is_blind,
-            verifies_conflicts: write.verifies_conflicts,
             client: write.client,
             voters,
             ..Self::new(write.record, write.expected, reason, policy)
@@ -199,7 +185,7 @@ impl<A: Address> StoreTask<A> {
     /// a newer version. While a Sybil cluster is suspected, the application has to wait until the
     /// whole result radius is covered.
     pub(crate) fn is_decided(&mut self, lookup: &Lookup<A>) -> bool {
-        if self.wait == Wait::All {
+        if self.goal.wait == Wait::All {
             return false;
         }
 
@@ -222,21 +208,9 @@ impl<A: Address> StoreTask<A> {
         let tally = self
             .replicas
             .tally(&self.voters, Some(lookup), false, is_holder);
-        if self.wait.is_met(&tally, self.is_blind) {
-            return true;
-        }
-
-        // Also return early if reports of a newer version make up the rest of the quorum. Reports
-        // can be false, so a writer that does not verify them needs a majority of reports.
-        let newer = tally.votes(Vote::No(Reason::NewerVersion));
-        let is_conflict = if self.verifies_conflicts {
-            newer > 0
-        } else {
-            newer >= majority(tally.replication_factor())
-        };
-        self.is_contested =
-            is_conflict && self.wait == Wait::Quorum && tally.has_quorum_with_newer_versions();
-        self.is_contested
+        let decision = decide(&tally, Goal::Return(self.goal));
+        self.is_contested = decision == Decision::Contested;
+        self.is_contested || decision.is_met()
     }
 
     pub(crate) const fn is_swap(&self) -> bool {
@@ -247,13 +221,11 @@ impl<A: Address> StoreTask<A> {
     /// caller set `quorum`, by at least that many nodes. Assumes that an outstanding local write
     /// succeeds.
     pub(crate) fn has_majority(&self, lookup: &Lookup<A>) -> bool {
-        let tally = self
-            .replicas
-            .tally(&self.voters, Some(lookup), true, |_| true);
         let is_counted = self.local == LocalOp::Done && self.replicas.is_local_holder;
         let is_refused = self.local == LocalOp::Done && !self.is_stored_locally();
-        let local = usize::from(!is_counted && !is_refused && self.is_holder(lookup));
-        tally.has_majority(self.quorum, local)
+        let counts_local = !is_counted && !is_refused && self.is_holder(lookup);
+        self.replicas
+            .has_majority(&self.voters, lookup, self.quorum, counts_local)
     }
 
     #[cfg(feature = "tracing")]
@@ -289,7 +261,7 @@ impl<A: Address> StoreTask<A> {
             && !self.policy.network.trusts_peers
             && lookup.waits_only_for_late_peers();
         let is_near = lookup.has_converged() || lookup.waits_only_for_late_peers();
-        if self.wait == Wait::All && !uploads || !is_near || self.suspects_cluster(lookup) {
+        if self.goal.wait == Wait::All && !uploads || !is_near || self.suspects_cluster(lookup) {
             return None;
         }
 
@@ -307,7 +279,7 @@ impl<A: Address> StoreTask<A> {
     /// Whether the local write can start. A blind write without a lease first waits for a peer's
     /// verdict, so that a failed put on a disconnected node leaves nothing in the local store.
     fn may_write_locally(&self) -> bool {
-        let waits_for_peer = self.is_blind && !self.takes_lease();
+        let waits_for_peer = self.goal.is_blind && !self.takes_lease();
         self.local == LocalOp::NotStarted && (!waits_for_peer || self.replicas.has_reached_peer())
     }
 
@@ -399,7 +371,7 @@ impl<A: Address> StoreTask<A> {
 
         // A blind write stands in for a read, so like a read it tries all known nodes before
         // failing.
-        if self.is_blind && !self.has_all_seeds && self.lacks_answers(lookup) {
+        if self.goal.is_blind && !self.has_all_seeds && self.lacks_answers(lookup) {
             self.has_all_seeds = true;
             return QueryAction::AddKnownNodes;
         }
@@ -449,7 +421,7 @@ impl<A: Address> StoreTask<A> {
 
     /// The record, to be stored only if the holder has no later version than `expected`.
     fn entry(&self, expected: Option<u64>) -> StoreEntry {
-        if self.is_blind {
+        if self.goal.is_blind {
             StoreEntry::blind(self.record.clone())
         } else {
             StoreEntry::new(self.record.clone(), expected)
@@ -647,7 +619,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let has_outcome = self.replicas.has_outcome()
-            || self.is_blind && self.policy.holder_id.is_some()
+            || self.goal.is_blind && self.policy.holder_id.is_some()
             || self.leases_first() && !self.is_stored_locally();
         let outcome = has_outcome.then(|| Stored {
             is_contested: self.is_contested,

@@ -13,7 +13,7 @@
 use super::{FindValueTask, peer_id};
 use crate::lookup::Lookup;
 use crate::protocol::message::Coverage;
-use crate::quorum::{Reason, Shortfall, Tally, Vote, majority, read_quorum};
+use crate::quorum::{Decision, Goal, Reason, Shortfall, Tally, Vote, decide};
 use crate::routing::holders;
 use crate::{Address, Kind, NodeId, Read};
 
@@ -38,8 +38,8 @@ impl<A: Address> FindValueTask<A> {
             return false;
         }
         let tally = self.tally(lookup, Evidence::Records);
-        let is_safe = !tally.may_be_dominated() || self.policy.quorum == Some(1);
-        is_safe && tally.check_read(self.policy.quorum).is_ok()
+        let answers = self.policy.quorum;
+        decide(&tally, Goal::ConfirmEarly { answers }).is_met()
     }
 
     /// Whether the requests in flight are likely to complete the quorum.
@@ -55,13 +55,13 @@ impl<A: Address> FindValueTask<A> {
         let quorum = self
             .policy
             .quorum
-            .unwrap_or_else(|| read_quorum(self.policy.k));
+            .unwrap_or_else(|| self.policy.quorums().read);
         if pending + claims == 0 || pending + claims + self.holders.len() < quorum {
             return false;
         }
 
         let tally = self.tally(lookup, Evidence::Records);
-        let Err(shortfall) = tally.check_read(self.policy.quorum) else {
+        let Decision::Failed(shortfall) = self.confirm(&tally) else {
             return false;
         };
         // A read that needs a majority of all nodes has to expect that all other nodes are down.
@@ -129,25 +129,29 @@ impl<A: Address> FindValueTask<A> {
         let silent = lookup.unanswered_subnets(reach) + self.failed.len() + self.digests.claims();
 
         let tally = self.tally(lookup, Evidence::Reliable);
-        !tally.may_be_dominated()
-            && tally.check_read(self.policy.quorum).is_ok()
-            && silent < majority(tally.replication_factor())
+        let answers = self.policy.quorum;
+        decide(&tally, Goal::ConfirmWithout { answers, silent }).is_met()
     }
 
     pub(super) fn has_reliable_quorum(&self, lookup: &Lookup<A>) -> bool {
         let tally = self.tally(lookup, Evidence::Reliable);
-        tally.check_read(self.policy.quorum).is_ok()
+        self.confirm(&tally).is_met()
     }
 
     /// Why the read would not be confirmed if it ended now.
     pub(super) fn shortfall(&self, lookup: &Lookup<A>) -> Option<Shortfall> {
         let tally = self.tally(lookup, Evidence::Any);
-        let checked = tally.check_read(self.policy.quorum);
-        if checked.is_ok() && self.relies_on_full_nodes(&tally) {
+        let decision = self.confirm(&tally);
+        if decision.is_met() && self.relies_on_full_nodes(&tally) {
             let reliable = self.tally(lookup, Evidence::Reliable);
-            return reliable.check_read(self.policy.quorum).err();
+            return self.confirm(&reliable).shortfall();
         }
-        checked.err()
+        decision.shortfall()
+    }
+
+    fn confirm(&self, tally: &Tally) -> Decision {
+        let answers = self.policy.quorum;
+        decide(tally, Goal::Confirm { answers })
     }
 
     #[cfg(feature = "tracing")]
@@ -180,7 +184,7 @@ impl<A: Address> FindValueTask<A> {
         });
 
         let answered = tally.votes(Vote::Yes);
-        let silent = tally.replication_factor().saturating_sub(answered);
+        let silent = tally.quorums().holders.saturating_sub(answered);
         self.policy.quorum.is_none() && silent > answered.saturating_sub(full.count()).max(1)
     }
 
@@ -203,7 +207,7 @@ impl<A: Address> FindValueTask<A> {
         let tally = self.tally(lookup, Evidence::Any);
         match tally.votes(Vote::No(Reason::Undecided)) {
             0 => false,
-            1 => self.policy.network.trusts_peers || tally.check_read(self.policy.quorum).is_err(),
+            1 => self.policy.network.trusts_peers || !self.confirm(&tally).is_met(),
             _ => true,
         }
     }

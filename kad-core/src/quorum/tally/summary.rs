@@ -29,7 +29,7 @@ impl Tally {
     pub(crate) fn summarize_write(&self, quorum: Option<usize>) -> Summary {
         Summary {
             is_write: true,
-            ..self.summarize_read(Some(quorum.unwrap_or_else(|| self.write_quorum())))
+            ..self.summarize_read(Some(quorum.unwrap_or_else(|| self.quorums().write)))
         }
     }
 
@@ -47,8 +47,8 @@ impl Tally {
 
         Summary {
             is_write: false,
-            replication_factor: self.replication_factor(),
-            quorum: quorum.unwrap_or_else(|| self.read_quorum()),
+            replication_factor: self.quorums().holders,
+            quorum: quorum.unwrap_or_else(|| self.quorums().read),
             votes: self.votes(Vote::Yes),
             missing: missing.collect(),
         }

@@ -4,6 +4,7 @@ use core::net::SocketAddr;
 use proptest::prelude::*;
 
 use super::*;
+use crate::quorum::{Goal, Objections, Shortfall, Wait, WriteGoal, decide};
 use crate::{NetworkKind, RecordTypeId};
 
 const K: usize = 20;
@@ -27,6 +28,22 @@ fn tally(network: NetworkKind, groups: &[(u8, usize, Vote)]) -> Tally {
     tally_of(&Voters::new(network.policy(), K), Some(Vote::Yes), groups)
 }
 
+impl Tally {
+    fn has_write_quorum(&self, quorum: Option<usize>) -> bool {
+        let goal = WriteGoal {
+            wait: quorum.map_or(Wait::Quorum, Wait::Replicas),
+            is_blind: false,
+            objections: Objections::One,
+        };
+        decide(self, Goal::Return(goal)).is_met()
+    }
+
+    fn check_read(&self, answers: Option<usize>) -> Result<(), Shortfall> {
+        let shortfall = decide(self, Goal::Confirm { answers }).shortfall();
+        shortfall.map_or(Ok(()), Err)
+    }
+}
+
 fn error(tally: &Tally) -> alloc::string::String {
     tally.replica_count().check(None).unwrap_err().to_string()
 }
@@ -36,9 +53,9 @@ fn read_and_write_quorums_overlap_in_a_network_of_any_size() {
     for peers in 0..100 {
         let trusted = tally(NetworkKind::Private, &[(0, peers, SILENT)]);
         let holders = K.min(peers + 1);
-        assert_eq!(trusted.replication_factor(), holders);
-        assert!(trusted.read_quorum() + trusted.write_quorum() > holders);
-        assert!(2 * trusted.write_quorum() > holders);
+        assert_eq!(trusted.quorums().holders, holders);
+        assert!(trusted.quorums().read + trusted.quorums().write > holders);
+        assert!(2 * trusted.quorums().write > holders);
     }
 }
 
@@ -47,9 +64,9 @@ fn quorums_of_subnets_overlap_in_two_subnets_and_need_no_particular_subnet() {
     for peers in 3..100 {
         let subnets = Vec::from_iter((0..peers).map(|subnet| (subnet, 3, SILENT)));
         let open = tally(NetworkKind::Open, &subnets);
-        let holders = open.replication_factor();
-        assert!(open.read_quorum() + open.write_quorum() > holders + 1);
-        assert!(open.read_quorum().max(open.write_quorum()) < holders);
+        let holders = open.quorums().holders;
+        assert!(open.quorums().read + open.quorums().write > holders + 1);
+        assert!(open.quorums().read.max(open.quorums().write) < holders);
     }
 }
 
