@@ -1,0 +1,181 @@
+//! The version that a put is about to send or has sent, and how it is signed.
+
+use super::lifetime::{Lifetime, Permanence};
+use crate::interface::draft::{Draft, PutOptions, Writer};
+use crate::interface::put_error::PutErrorKind;
+use crate::quorum::{Objections, Wait, WriteGoal};
+use crate::record::{MAX_CLOCK_SKEW, is_republishable, next_version_number, precedence};
+use crate::replication::Write;
+use crate::{Duration, Instant, Kind, Now, Record, RecordError, UnixTime};
+
+/// The current attempt of a put.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) draft: Draft,
+    pub(super) options: PutOptions,
+    pub(super) lifetime: Lifetime,
+    writer: Writer,
+    /// The readings of the wall clock and of the monotonic clock at the start of the put.
+    started: (Duration, Instant),
+    /// The latest version that this put has signed.
+    pub(super) record: Record,
+    /// The newest known version before this put.
+    pub(super) previous: Option<Record>,
+    /// Whether this put writes a pair without having read the current version from a quorum.
+    pub(super) is_blind: bool,
+    /// Whether holders reported a newer version that the verifying read then failed to find.
+    pub(super) has_false_report: bool,
+    /// The number of versions that were sent.
+    pub(super) sent: usize,
+}
+
+impl Attempt {
+    /// The first attempt. The arguments are validated here, so that a caller's mistake is reported
+    /// regardless of the state of the network.
+    pub(super) fn new(
+        draft: Draft,
+        mut options: PutOptions,
+        writer: Writer,
+        now: Now,
+    ) -> Result<Self, PutErrorKind> {
+        let rules = &writer.rules;
+        let lifetime = Lifetime::new(&draft, &options, rules, now.unix)?;
+        options.republish = lifetime.needs_republishing(&options);
+
+        // Signing checks the draft against the network's rules. The record is signed again later if
+        // the put has to wait or finds a predecessor.
+        let clock = writer.clock.unwrap_or_else(|| now.unix.since_epoch());
+        let version = next_version_number(0, clock);
+        let kept_until = now.unix + rules.max_ttl;
+        let record = draft.sign(None, version, kept_until, lifetime.ttl, rules, now.unix)?;
+
+        if options.client.is_some() && record.expiry() == UnixTime::NEVER {
+            return Err(RecordError::NotACluster.into());
+        }
+        if options.republish && !is_republishable(&record, &writer.signers, rules, now.unix) {
+            return Err(PutErrorKind::NotRepublishable);
+        }
+
+        // Compare-and-swap only works on signed records. A finished record cannot be renumbered, so
+        // its version must already be higher than the expected version.
+        let may_follow = |expected| match &draft {
+            Draft::Signed { .. } => true,
+            _ => record.kind() == Kind::Signed && record.version() > expected,
+        };
+        if !options.expected.is_none_or(may_follow) {
+            return Err(PutErrorKind::NotASuccessor);
+        }
+
+        Ok(Self {
+            draft,
+            options,
+            lifetime,
+            writer,
+            started: (clock, now.monotonic),
+            record,
+            previous: None,
+            is_blind: false,
+            has_false_report: false,
+            sent: 0,
+        })
+    }
+
+    /// Signs a version that is greater than `after`.
+    pub(super) fn sign(&mut self, after: u64, now: Now) -> Result<(), PutErrorKind> {
+        let previous = self.previous.as_ref();
+        let expiry = previous.map(|previous| previous.expiry());
+        self.record = self.draft.sign(
+            previous,
+            next_version_number(after, self.clock(now)),
+            self.lifetime
+                .kept_until(expiry, self.options.republish, now.unix),
+            self.lifetime.readable_for(),
+            &self.writer.rules,
+            now.unix,
+        )?;
+        Ok(())
+    }
+
+    /// Signs the first version again if it has to follow a cached version, needs a cluster's expiry,
+    /// or has lost part of its TTL while the put was waiting.
+    pub(super) fn refresh(&mut self, now: Now) -> Result<(), PutErrorKind> {
+        let cached = self.previous_version();
+        let has_waited = now.monotonic > self.started.1;
+        if cached.is_some() || self.lifetime.permanence == Permanence::Expected || has_waited {
+            self.sign(cached.unwrap_or(0), now)?;
+        }
+        Ok(())
+    }
+
+    /// The request to send the record to its holders.
+    pub(super) fn write(&self) -> Write {
+        let options = self.options;
+        // Any holder may have a concurrent version, so a compare-and-swap needs all answers.
+        let wait = if options.wait_for_all || options.expected.is_some() {
+            Wait::All
+        } else {
+            options.quorum.map_or(Wait::Quorum, Wait::Replicas)
+        };
+        let objections = if self.record.kind().has_one_version() && !self.has_false_report {
+            Objections::One
+        } else {
+            Objections::Majority
+        };
+
+        Write {
+            record: self.record.clone(),
+            expected: options.expected,
+            republish: self.republishes(),
+            goal: WriteGoal {
+                wait,
+                is_blind: self.is_blind,
+                objections,
+            },
+            quorum: options.quorum,
+            client: options.client,
+        }
+    }
+
+    /// Whether a peer whose clock reads `peers_time` would accept and serve a record written `now`.
+    pub(super) fn is_valid_at(&self, peers_time: UnixTime, now: UnixTime) -> bool {
+        let ttl = self.lifetime.ttl;
+        let (issued, end) = match &self.draft {
+            Draft::Record(record) => (record.issued().unwrap_or(now), record.end()),
+            // A writer whose clock is more than `MAX_CLOCK_SKEW` behind would reject the current
+            // version as postdated, and so could not outbid it.
+            Draft::Pair { .. } => (now, now + ttl.min(MAX_CLOCK_SKEW)),
+            // The tombstone of a writer that is far behind would expire before the deleted version.
+            _ if self.record.is_tombstone() => (now, now + ttl.min(MAX_CLOCK_SKEW)),
+            _ => (now, now + ttl),
+        };
+        (issued - MAX_CLOCK_SKEW..end).contains(&peers_time)
+    }
+
+    /// The wall clock, with the precision of the monotonic clock.
+    pub(super) fn clock(&self, now: Now) -> Duration {
+        let (clock, started) = self.started;
+        clock.saturating_add(now.monotonic.since(started))
+    }
+
+    pub(super) fn previous_version(&self) -> Option<u64> {
+        self.previous.as_ref().map(|previous| previous.version())
+    }
+
+    pub(super) fn loses_to(&self, other: &Record) -> bool {
+        precedence(&self.record, other).is_lt()
+    }
+
+    /// Whether the put sets or deletes a key-value pair, and signs its versions itself.
+    pub(super) const fn is_pair(&self) -> bool {
+        matches!(self.draft, Draft::Pair { .. })
+    }
+
+    pub(super) const fn sets_pair(&self) -> bool {
+        matches!(self.draft, Draft::Pair { value: Some(_), .. })
+    }
+
+    /// Whether the local store keeps the record for republishing.
+    pub(super) fn republishes(&self) -> bool {
+        self.options.republish && !self.lifetime.is_permanent()
+    }
+}
