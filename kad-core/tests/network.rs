@@ -28,4 +28,5 @@ mod simulation;
 mod single_requests;
 mod store;
 mod subnets;
+mod swaps;
 mod sybils;

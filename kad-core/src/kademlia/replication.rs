@@ -282,6 +282,13 @@ impl<A: Address> Kademlia<A> {
     /// for slow holders. A later read repairs those peers instead.
     pub(super) fn read_repair(&mut self, read: &FindValueTask<A>) {
         for repair in read.repairs() {
+            // A repair that overtook a compare-and-swap would look like a rival with the same bytes.
+            let swaps =
+                |task: &Task<A>| matches!(task, Task::Store(task) if task.swaps(&repair.record));
+            if self.queries.values().any(|query| swaps(&query.task)) {
+                continue;
+            }
+
             if repair.is_local {
                 let entries = alloc::vec![StoreEntry::from(repair.record.clone())];
                 self.put_others(

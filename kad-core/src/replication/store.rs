@@ -213,6 +213,11 @@ impl<A: Address> StoreTask<A> {
         self.is_contested || decision.is_met()
     }
 
+    /// Whether this is a compare-and-swap of `record`.
+    pub(crate) fn swaps(&self, record: &Record) -> bool {
+        self.is_swap() && self.record == *record
+    }
+
     pub(crate) const fn is_swap(&self) -> bool {
         self.expected.is_some()
     }

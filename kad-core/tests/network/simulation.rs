@@ -24,7 +24,7 @@ pub(crate) const BEGINNING: u64 = 1_800_000_000;
 const MAX_EVENTS: u64 = 20_000_000;
 
 /// How a query has ended, and what it took.
-type Ended<T> = (Result<T, QueryError>, QueryStats);
+type Ended<T, E = QueryError> = (Result<T, E>, QueryStats);
 
 /// SplitMix64, so that a run depends on nothing but its seed.
 pub(crate) struct Rng(pub u64);
@@ -332,10 +332,7 @@ impl Simulation {
     }
 
     /// Runs the world until a query ends.
-    pub(crate) fn wait<T: Outcome<u32, Error = QueryError>>(
-        &mut self,
-        query: (u32, QueryId),
-    ) -> Ended<T> {
+    pub(crate) fn wait<T: Outcome<u32>>(&mut self, query: (u32, QueryId)) -> Ended<T, T::Error> {
         loop {
             if let Some(ended) = self.outcomes.remove(&query) {
                 let ended = ended.finished().expect("the outcome of this command");
