@@ -56,6 +56,62 @@ fn no_module_imports_a_module_that_is_built_on_it() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+/// The top modules of kad-core. Each may import only earlier modules.
+const CORE_LAYERS: &str = "error_chain slab time crypto id contact network rng record limits protocol \
+    config routing lookup quorum roster interface clocks task replication query operation wire kademlia \
+    driver endpoint mainline";
+
+#[test]
+fn the_modules_of_the_core_import_only_lower_layers() {
+    let files = source_files("kad-core/src");
+    let imports_of = |path| imports(&fs::read_to_string(path).expect("sources are text"));
+    let layer = |name: &str| CORE_LAYERS.split(' ').position(|layer| layer == name);
+
+    // An item of the crate root counts for the module from which the root exports it.
+    let exports = imports_of(&files[&Module::new()]);
+    let origin = |name: &str| {
+        let export = exports
+            .iter()
+            .find(|path| path.last().is_some_and(|last| last == name));
+        export.map(|path| path[1].clone())
+    };
+    let layer_of_item = |name: &str| {
+        let names = std::iter::successors(Some(name.to_owned()), |name| origin(name));
+        names.take(3).find_map(|name| layer(&name))
+    };
+
+    let mut wrong = BTreeSet::new();
+    for (module, path) in files.iter().filter(|(module, _)| !module.is_empty()) {
+        let own = layer(&module[0]).expect("each module has a layer");
+        for import in imports_of(path).iter().filter(|path| path[0] == "crate") {
+            if layer_of_item(&import[1]).is_none_or(|imported| imported > own) {
+                wrong.insert(format!("{} imports {}", module.join("/"), import[1]));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn only_the_policy_and_the_codec_tell_the_kinds_of_network_apart() {
+    let mut wrong = Vec::new();
+    for (module, path) in source_files("kad-core/src") {
+        let code = code_of(&fs::read_to_string(path).expect("sources are text"));
+        let is_exempt = module
+            .first()
+            .is_some_and(|top| top == "network" || top == "wire");
+        let tests_kind = |line: &&str| {
+            let is_match = ["=>", "==", "!=", "matches!"]
+                .iter()
+                .any(|test| line.contains(test));
+            line.contains("NetworkKind::") && is_match || line.contains(".is_trusted()")
+        };
+        let lines = code.lines().filter(tests_kind).filter(|_| !is_exempt);
+        wrong.extend(lines.map(|line| format!("{}: {}", module.join("/"), line.trim())));
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
 #[test]
 fn a_node_gets_its_clocks_random_numbers_and_threads_from_its_environment() {
     let forbidden = [
