@@ -20,8 +20,8 @@
 //!
 //! It is the root of a Merkle tree whose shape depends on the records alone, not on the order in
 //! which they came. The [`Position`] of a record is a string of 160 bits: the first 64 bits of its
-//! key, then its mark. `H` is the hash of [`Domain::Fingerprint`], and `count` the number of
-//! records as 4 bytes; all numbers are big-endian.
+//! key, then its mark. `H` is the hash of [`Domain::Fingerprint`](crate::crypto::Domain::Fingerprint),
+//! and `count` the number of records as 4 bytes; all numbers are big-endian.
 //!
 //! ```text
 //! 0 or 1 records   the mark, if there is one, and zeros up to 32 bytes
