@@ -181,6 +181,8 @@ pub mod quorum;
 pub mod record;
 pub mod replication;
 mod rng;
+#[doc(hidden)]
+pub mod roster;
 pub mod routing;
 mod slab;
 mod task;

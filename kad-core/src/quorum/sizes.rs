@@ -23,6 +23,11 @@ impl Quorums {
         if storing > configured {
             return Self::of_large_network(holders);
         }
+        Self::of_named_holders(holders)
+    }
+
+    /// The quorums among holders that all nodes agree on: a majority.
+    pub(crate) const fn of_named_holders(holders: usize) -> Self {
         Self {
             holders,
             write: majority(holders),

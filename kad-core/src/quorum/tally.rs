@@ -347,6 +347,27 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
+    /// Counts one vote for each holder that a roster names.
+    pub(crate) fn of_named_holders(kind: Kind, votes: Vec<Vote>) -> Self {
+        Self {
+            kind,
+            configured: votes.len(),
+            storing: votes.len(),
+            has_ended: false,
+            counts_subnets: false,
+            has_shared_subnets: false,
+            are_peers_unanimous: false,
+            nodes: votes.clone(),
+            votes,
+            #[cfg(feature = "tracing")]
+            key: Key::default(),
+            #[cfg(feature = "tracing")]
+            peers: BTreeMap::new(),
+            #[cfg(feature = "tracing")]
+            local: None,
+        }
+    }
+
     /// The number of votes with this value.
     pub(crate) fn votes(&self, vote: Vote) -> usize {
         count(&self.votes, vote)

@@ -1,0 +1,223 @@
+//! Decides which change of the roster is due, from what one machine observes.
+//!
+//! Observations can be wrong, and machines can disagree about them. That costs availability at worst,
+//! as no sequence of changes loses a write.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use super::list::{Change, MAX_MACHINES, Roster};
+use super::voters::{Machine, Voter, VoterSet};
+use crate::Duration;
+use crate::record::ReplicaClass;
+
+/// The absence after which a machine is given up, and the uptime after which a learner is promoted.
+/// Restarts and short jobs thus move no records.
+const SETTLING_TIME: Duration = Duration::from_secs(600);
+
+/// No absence leaves fewer voters, and learners fill the voters up to this number without a wait.
+const MIN_VOTERS: usize = 3;
+
+/// What is known about one machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observation {
+    /// Whether it answers.
+    pub presence: Presence,
+    /// Its [optional classes](crate::Config::optional_classes) of record.
+    pub classes: BTreeSet<ReplicaClass>,
+    /// Whether it [has copied](super::Participant::has_copied) its records as an incoming voter.
+    pub has_copied: bool,
+}
+
+/// Whether a machine answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// It has been running for this time.
+    Up(Duration),
+    /// It is running, and wants to leave the cluster.
+    Leaving,
+    /// It has not answered for this time.
+    Absent(Duration),
+    /// It will not return: another machine has its node id or its address, or the operator says so.
+    Gone,
+}
+
+impl Presence {
+    const fn answers(self) -> bool {
+        matches!(self, Self::Up(_) | Self::Leaving)
+    }
+
+    /// Whether the machine is to be dropped even if too few voters remain.
+    const fn has_ended(self) -> bool {
+        matches!(self, Self::Leaving | Self::Gone)
+    }
+
+    fn is_overdue(self) -> bool {
+        matches!(self, Self::Absent(time) if time >= SETTLING_TIME)
+    }
+}
+
+/// The next change for a cluster whose records have `k` holders; `None` if none is due or possible.
+///
+/// `observed` has only machines that may vote: those with a durable store, in server mode. A listed
+/// machine without an observation counts as absent since just now.
+#[must_use]
+pub fn plan(
+    roster: &Roster,
+    k: usize,
+    observed: &BTreeMap<Machine, Observation>,
+) -> Option<Change> {
+    let planner = Planner {
+        roster,
+        k,
+        observed,
+    };
+    // A new machine is admitted first, so that it can replace a voter in the same change.
+    if let Some(machine) = planner.newcomer() {
+        return Some(Change::Admit(machine));
+    }
+
+    let change = match roster.incoming() {
+        Some(incoming) => planner.end_change(incoming),
+        None => planner.begin_change(),
+    };
+    change.or_else(|| planner.former_learner().map(Change::Remove))
+}
+
+struct Planner<'a> {
+    roster: &'a Roster,
+    k: usize,
+    observed: &'a BTreeMap<Machine, Observation>,
+}
+
+impl Planner<'_> {
+    fn newcomer(&self) -> Option<Machine> {
+        if self.roster.machines().count() >= MAX_MACHINES {
+            return None;
+        }
+        let mut machines = self.observed.keys().copied();
+        machines.find(|&machine| {
+            !self.roster.lists(machine) && matches!(self.presence(machine), Presence::Up(_))
+        })
+    }
+
+    /// A learner that has left or is given up. It is admitted again if it returns.
+    fn former_learner(&self) -> Option<Machine> {
+        let mut learners = self
+            .roster
+            .machines()
+            .filter(|&machine| !self.roster.has_vote(machine));
+        learners.find(|&machine| {
+            let presence = self.presence(machine);
+            presence.has_ended() || presence.is_overdue()
+        })
+    }
+
+    fn begin_change(&self) -> Option<Change> {
+        let wanted = self.wanted_voters()?;
+        if wanted == *self.roster.voters() {
+            return None;
+        }
+
+        // Operations need both quorums during the change, so a change that cannot finish would stop
+        // them.
+        let change = Change::Begin(wanted);
+        let joint = self.roster.changed(change.clone()).ok()?;
+        self.can_finish(&joint).then_some(change)
+    }
+
+    fn end_change(&self, incoming: &VoterSet) -> Option<Change> {
+        let has_copied = |machine| {
+            self.observed
+                .get(&machine)
+                .is_some_and(|seen| seen.has_copied)
+        };
+        let is_copying = |machine| self.presence(machine).answers() && !has_copied(machine);
+        if self.roster.has_enough_copies(self.k, has_copied) && !incoming.machines().any(is_copying)
+        {
+            return Some(Change::Finish);
+        }
+
+        let is_stuck = !self.can_finish(self.roster) && !self.roster.is_recovering();
+        is_stuck.then_some(Change::Abort)
+    }
+
+    /// Whether the machines that answer are enough for the change in `joint`.
+    fn can_finish(&self, joint: &Roster) -> bool {
+        let answers = |machine| self.presence(machine).answers();
+        joint.has_enough_sources(self.k, answers) && joint.has_enough_copies(self.k, answers)
+    }
+
+    /// The voters that the cluster should have; `None` if all its machines leave.
+    fn wanted_voters(&self) -> Option<VoterSet> {
+        let current = self.roster.voters();
+        let staying = current
+            .iter()
+            .filter(|voter| !self.presence(voter.machine).has_ended());
+        let (overdue, mut wanted): (Vec<Voter>, Vec<Voter>) = staying
+            .map(|voter| {
+                self.as_voter(voter.machine)
+                    .unwrap_or_else(|| voter.clone())
+            })
+            .partition(|voter| self.presence(voter.machine).is_overdue());
+
+        // Each voter that has ended is replaced without a wait.
+        let size = MIN_VOTERS.max(current.iter().count() - overdue.len());
+        for (uptime, learner) in self.running_learners() {
+            if wanted.len() < size || uptime >= SETTLING_TIME {
+                wanted.push(learner);
+            }
+        }
+        let missing = MIN_VOTERS.saturating_sub(wanted.len());
+        wanted.extend(overdue.into_iter().take(missing));
+
+        // The last voter with a class stays, as no other voter could take its records.
+        for voter in current
+            .iter()
+            .filter(|voter| self.presence(voter.machine) != Presence::Gone)
+        {
+            let is_held = |class| wanted.iter().any(|other| other.classes.contains(class));
+            let is_wanted = wanted.iter().any(|other| other.machine == voter.machine);
+            if !is_wanted && !voter.classes.iter().all(is_held) {
+                wanted.push(voter.clone());
+            }
+        }
+        VoterSet::new(wanted)
+    }
+
+    /// The learners that answer and stay, with their uptimes, longest first.
+    fn running_learners(&self) -> Vec<(Duration, Voter)> {
+        let learners = self
+            .roster
+            .machines()
+            .filter(|&machine| !self.roster.has_vote(machine));
+        let running = learners.filter_map(|machine| match self.presence(machine) {
+            Presence::Up(uptime) => Some((uptime, self.as_voter(machine)?)),
+            Presence::Leaving | Presence::Absent(_) | Presence::Gone => None,
+        });
+        let mut running = Vec::from_iter(running);
+        running.sort_by_key(|&(uptime, _)| Reverse(uptime));
+        running
+    }
+
+    /// A machine that answers, with the classes that it has now.
+    fn as_voter(&self, machine: Machine) -> Option<Voter> {
+        let seen = self
+            .observed
+            .get(&machine)
+            .filter(|seen| seen.presence.answers())?;
+        Some(Voter {
+            machine,
+            classes: seen.classes.clone(),
+        })
+    }
+
+    fn presence(&self, machine: Machine) -> Presence {
+        let seen = self.observed.get(&machine);
+        seen.map_or(Presence::Absent(Duration::ZERO), |seen| seen.presence)
+    }
+}
+
+#[cfg(test)]
+mod tests;
