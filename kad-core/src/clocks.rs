@@ -262,7 +262,7 @@ impl Clocks {
     ) -> Option<UnixTime> {
         let median = self.median(now);
         let is_confirmed = median.is_some_and(|offset| offset.unsigned_abs() <= WARNING_OFFSET)
-            && (!self.has_jumped || network.counts_absent_nodes);
+            && (!self.has_jumped || network.confirms_clock_jumps);
         if now.monotonic < self.trusted_from && !is_confirmed {
             return None;
         }

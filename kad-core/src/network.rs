@@ -56,7 +56,7 @@ pub struct Parameters {
     /// The maximum TTL of a record, `expiry - issued`. Default 7 days.
     pub max_ttl: Duration,
     /// The largest value in bytes. Default 256 KiB; never more than
-    /// [`MAX_VALUE`](MAX_VALUE).
+    /// [`MAX_VALUE`].
     pub max_value: u32,
 }
 

@@ -161,7 +161,7 @@ impl<A: Address> Kademlia<A> {
     /// in a larger network change all the time.
     fn is_small_cluster(&self) -> bool {
         let storing = self.table.contacts().filter(|entry| entry.stores);
-        self.config.policy().lists_storing_nodes && storing.count() < holders::reach(self.config.k)
+        self.config.policy().trusts_peers && storing.count() < holders::reach(self.config.k)
     }
 
     /// Records the result of the fetch phase and moves on to the census.

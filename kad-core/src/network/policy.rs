@@ -1,5 +1,5 @@
-//! The rules that differ between the kinds of network. Only [`NetworkKind::policy`] tells the kinds
-//! apart; all other code asks for the rule that it needs.
+//! The rules that differ between the kinds of network. Apart from the codec, only
+//! [`NetworkKind::policy`] tells the kinds apart; all other code asks for the rule that it needs.
 
 use super::NetworkKind;
 
@@ -7,18 +7,23 @@ use super::NetworkKind;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the rules are independent")]
 pub(crate) struct NetworkPolicy {
-    /// What gets one vote in a quorum, and what replicas are spread across.
+    /// What gets one vote, in a quorum or on the time, and what replicas are spread across.
     pub(crate) fault_domain: FaultDomain,
     /// Whether peers are believed without proof, and are waited for if they are slow. A stranger may
-    /// make up records, clocks and damage, and may delay its answers on purpose.
+    /// make up records, clocks and damage, and may delay its answers on purpose. Trusted peers may also
+    /// pass on permanent pairs, and are worth a census after each repair.
     pub(crate) trusts_peers: bool,
     /// Whether each subnet gets only a share of the work that this node does for others.
     pub(crate) has_quotas: bool,
-    /// Whether a node keeps a list of the storing nodes, and pings them.
+    /// Whether a node keeps a list of the storing nodes, pings them, and expects a replica at each
+    /// holder. Without a list, constant churn is assumed.
     pub(crate) lists_storing_nodes: bool,
     /// Whether a listed node counts for quorums while it does not answer.
     pub(crate) counts_absent_nodes: bool,
-    /// Whether holders accept new key-value pairs that never expire.
+    /// Whether the agreement of the contacts confirms a jump of the local clock. The first contacts of
+    /// a network without fixed machines may share a wrong time server.
+    pub(crate) confirms_clock_jumps: bool,
+    /// Whether holders accept new key-value pairs with any expiry: never, or within seconds.
     pub(crate) keeps_pairs: bool,
 }
 
@@ -40,6 +45,7 @@ impl NetworkKind {
                 has_quotas: false,
                 lists_storing_nodes: true,
                 counts_absent_nodes: true,
+                confirms_clock_jumps: true,
                 keeps_pairs: true,
             },
             Self::Private => NetworkPolicy {
@@ -48,6 +54,7 @@ impl NetworkKind {
                 has_quotas: false,
                 lists_storing_nodes: true,
                 counts_absent_nodes: false,
+                confirms_clock_jumps: false,
                 keeps_pairs: false,
             },
             Self::Open => NetworkPolicy {
@@ -56,6 +63,7 @@ impl NetworkKind {
                 has_quotas: true,
                 lists_storing_nodes: false,
                 counts_absent_nodes: false,
+                confirms_clock_jumps: false,
                 keeps_pairs: false,
             },
         }

@@ -1,4 +1,4 @@
-//! The sizes of quorums. This is the only place that derives W and R.
+//! The sizes of quorums: the formulas for N, W and R.
 
 /// The minimum R in a large network, unless N is smaller. With fewer answers, a few faulty holders
 /// could decide a read.

@@ -19,7 +19,8 @@ pub(super) enum LeaseChange {
     /// A new announcement takes over the lease, if there is one. The old announcement would otherwise
     /// return once the new announcement has expired.
     Inherit,
-    /// A signed record outlives its predecessor, so the lease of the predecessor finds it.
+    /// No lease is affected, or the store handles it: a signed record outlives its predecessor, so the
+    /// lease of the predecessor finds it.
     None,
 }
 

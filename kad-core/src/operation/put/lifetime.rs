@@ -1,4 +1,4 @@
-//! How long the versions of a put last. [`Retention`] lists the cases.
+//! How long the versions of a put last. `interface/retention.rs` lists the cases.
 
 use crate::interface::draft::{DEFAULT_TTL, Draft, PutOptions};
 use crate::interface::put_error::PutErrorKind;
