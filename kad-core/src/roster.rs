@@ -35,8 +35,8 @@
 //! change of voters replaces it.
 //!
 //! To detect a restore, a machine counts *generations*, and its peers save the highest generation that
-//! they have seen. A restore goes unnoticed if no running voter has seen a later generation than that
-//! of the backup.
+//! they have seen. A restore goes unnoticed if no running machine of the backup's roster has seen a
+//! later generation than that of the backup. That includes each backup from a cluster of one machine.
 //!
 //! # Source files
 //!

@@ -7,7 +7,7 @@ use core::{fmt, iter};
 use super::voters::{Machine, VoterSet};
 use crate::quorum::{Goal, Tally, Vote, Wait, WriteGoal, decide};
 use crate::record::ReplicaClass;
-use crate::{Key, Kind};
+use crate::{Key, Kind, UnixTime};
 
 /// The most machines of a roster, learners included.
 pub const MAX_MACHINES: usize = 255;
@@ -19,9 +19,10 @@ pub struct DeploymentId(pub u64);
 /// The version of a roster. A greater version replaces a smaller version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// The number of recoveries.
-    pub epoch: u32,
-    /// A random number that orders two recoveries from the same epoch.
+    /// The time of the latest recovery in Unix seconds, or the previous epoch plus one if that is
+    /// greater; 0 before the first recovery.
+    pub epoch: u64,
+    /// A random number that orders two recoveries with the same epoch.
     pub rank: u64,
     /// The number of changes in this epoch.
     pub changes: u64,
@@ -42,6 +43,12 @@ impl Stamp {
     pub fn follows(self, other: Self) -> bool {
         self.deployment == other.deployment && self.version > other.version
     }
+
+    /// The stamp after one change.
+    pub(super) const fn next(mut self) -> Self {
+        self.version.changes += 1;
+        self
+    }
 }
 
 /// The machines of a cluster.
@@ -53,8 +60,8 @@ pub struct Roster {
     voters: VoterSet,
     /// The voters after the change that is in progress.
     incoming: Option<VoterSet>,
-    /// Whether a write of an earlier epoch may be at only one of the voters, which then have no
-    /// quorum but all of them.
+    /// Whether a write of an earlier epoch may be at only one of the voters, so that a read needs
+    /// all of them.
     is_recovering: bool,
 }
 
@@ -91,9 +98,16 @@ impl Roster {
 
     /// The first roster of a new epoch. It begins with a change from the survivors to themselves, by
     /// which they copy each other's records.
-    pub(super) fn recovered(&self, survivors: VoterSet, rank: u64) -> Result<Self, InvalidChange> {
+    pub(super) fn recovered(
+        &self,
+        survivors: VoterSet,
+        now: UnixTime,
+        rank: u64,
+    ) -> Result<Self, InvalidChange> {
         let mut roster = Self::first(self.stamp.deployment, survivors.clone())?;
-        roster.stamp.version.epoch = self.stamp.version.epoch.saturating_add(1);
+        roster.stamp.version.epoch = now
+            .as_secs()
+            .max(self.stamp.version.epoch.saturating_add(1));
         roster.stamp.version.rank = rank;
         roster.incoming = Some(survivors);
         roster.is_recovering = true;
@@ -104,7 +118,7 @@ impl Roster {
     /// change.
     pub(super) fn changed(&self, change: Change) -> Result<Self, InvalidChange> {
         let mut next = self.clone();
-        next.stamp.version.changes += 1;
+        next.stamp = self.stamp.next();
 
         match change {
             Change::Admit(machine) if self.lists(machine) => return Err(InvalidChange::Listed),
@@ -189,8 +203,10 @@ impl Roster {
         k: usize,
         answered: impl Fn(Machine) -> bool,
     ) -> bool {
+        // The survivors of a recovery may include former learners, which displace the earlier holders.
+        let holders = if self.is_recovering { MAX_MACHINES } else { k };
         self.voter_sets().all(|voters| {
-            let tally = tally(voters, key, kind, k, &answered);
+            let tally = tally(voters, key, kind, holders, &answered);
             let answers = self.is_recovering.then(|| tally.quorums().holders);
             decide(&tally, Goal::Confirm { answers }).is_met()
         })

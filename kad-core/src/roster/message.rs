@@ -52,8 +52,13 @@ pub struct Response {
 /// The content of a [`Response`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// To [`Question::Status`]: the highest generation that the responder has seen of the requester.
-    Seen(u64),
+    /// To [`Question::Status`].
+    Status {
+        /// The highest generation that the responder has seen of the requester.
+        seen: u64,
+        /// Whether the responder is an incoming voter that has copied its records.
+        has_copied: bool,
+    },
     /// To [`Question::Prepare`]: the roster that the responder has accepted last.
     Promised(Option<(Ballot, Roster)>),
     /// To [`Question::Accept`].

@@ -3,6 +3,9 @@
 //! The model is only their driver: it carries the messages, and has the disks and the record. It checks
 //! that each version has one roster, and that no read quorum misses an acknowledged write. Small
 //! scenarios are explored completely, and five machines with all faults by random walks.
+//!
+//! The model has no recovery, planner or optional class, and no restore together with a wipe. Each peer
+//! can detect its restores. The tests of `participant.rs` and `plan.rs` have the other cases.
 
 mod world;
 
@@ -30,7 +33,8 @@ struct Scenario {
     budget: Budget,
     /// Whether changes are finished and aborted, and a record is written.
     has_record: bool,
-    /// Whether states that differ only in redundant messages are merged.
+    /// Whether states are merged that differ only in redundant messages, or in the check for a restore
+    /// that cannot happen.
     is_reduced: bool,
     flaw: Option<Flaw>,
 }
@@ -141,6 +145,10 @@ impl Scenario {
         is_reduced: false,
         ..Self::REPLACEMENT
     };
+
+    fn is_proposer(&self, host: usize) -> bool {
+        self.proposers.iter().any(|&(proposer, _)| proposer == host)
+    }
 
     fn with(mut self, change: impl FnOnce(&mut Budget)) -> Self {
         change(&mut self.budget);

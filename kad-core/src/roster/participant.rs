@@ -5,11 +5,10 @@ use alloc::vec::Vec;
 
 use super::list::{Change, DeploymentId, InvalidChange, Roster, Stamp};
 use super::message::{Answer, Question, Request, Response};
-use super::paxos::{Acceptor, Ballot, Phase, Proposal};
+use super::paxos::{Acceptor, Ballot, Phase, Proposal, Quorum};
 use super::standing::{Standing, StatusRound};
 use super::voters::{Machine, VoterSet};
-use crate::NodeId;
-use crate::quorum::majority;
+use crate::{NodeId, UnixTime};
 
 /// What a machine keeps across restarts. It belongs in the store of the records, so that both are lost
 /// or restored together.
@@ -105,11 +104,8 @@ impl Participant {
             return Err(InvalidChange::HasRoster);
         }
 
-        // An empty machine may have lost an earlier promise together with its store, so a majority
-        // would not do.
         let acceptors = BTreeSet::from_iter(voters.machines());
-        let quorum = acceptors.len();
-        self.begin_proposal(Roster::first(deployment, voters)?, acceptors, quorum);
+        self.begin_proposal(Roster::first(deployment, voters)?, acceptors, Quorum::All);
         Ok(())
     }
 
@@ -130,8 +126,7 @@ impl Participant {
         }
 
         let acceptors = BTreeSet::from_iter(roster.voters().machines());
-        let quorum = majority(acceptors.len());
-        self.begin_proposal(next, acceptors, quorum);
+        self.begin_proposal(next, acceptors, Quorum::Majority);
         Ok(())
     }
 
@@ -141,12 +136,12 @@ impl Participant {
     ///
     /// # Errors
     /// If this machine has no roster or is not a survivor, or if the survivors are too many.
-    pub fn recover(&mut self, survivors: VoterSet) -> Result<(), InvalidChange> {
+    pub fn recover(&mut self, survivors: VoterSet, now: UnixTime) -> Result<(), InvalidChange> {
         let roster = self.roster().ok_or(InvalidChange::NoRoster)?;
         if !survivors.contains(self.machine()) {
             return Err(InvalidChange::Unlisted);
         }
-        self.adopt(roster.recovered(survivors, self.ballot.proposer)?);
+        self.adopt(roster.recovered(survivors, now, self.ballot.proposer)?);
         self.advance();
         Ok(())
     }
@@ -171,10 +166,13 @@ impl Participant {
                 generation,
                 has_copied,
             } => {
-                if has_copied && is_current && self.is_incoming(request.sender) {
-                    self.copied.insert(request.sender);
+                if has_copied && is_current {
+                    self.note_copy(request.sender);
                 }
-                Answer::Seen(self.note_generation(request.sender, generation))
+                Answer::Status {
+                    seen: self.note_generation(request.sender, generation),
+                    has_copied: self.has_copied(self.machine()),
+                }
             }
             Question::Prepare(ballot) if may_vote => self.promise(ballot),
             Question::Accept(ballot, roster) if may_vote => self.accept(ballot, roster),
@@ -197,9 +195,9 @@ impl Participant {
     pub fn on_response(&mut self, request: &Request, response: Response) {
         let peer = response.sender;
         self.learn(response.roster);
-        if let Answer::Seen(generation) = response.answer
+        if let Answer::Status { seen, .. } = response.answer
             && request.sender == self.machine()
-            && generation > self.saved.generation
+            && seen > self.saved.generation
         {
             self.start_again();
         }
@@ -302,7 +300,7 @@ impl Participant {
         self.copied.contains(&machine)
     }
 
-    fn begin_proposal(&mut self, roster: Roster, acceptors: BTreeSet<Machine>, quorum: usize) {
+    fn begin_proposal(&mut self, roster: Roster, acceptors: BTreeSet<Machine>, quorum: Quorum) {
         let highest = self.ballot.round.max(self.saved.acceptor.promised.round);
         self.ballot.round = highest.saturating_add(1);
         self.proposal = Some(Proposal::new(self.ballot, roster, acceptors, quorum));
@@ -322,6 +320,12 @@ impl Participant {
         accepted.map_or_else(Answer::Outbid, |()| Answer::Accepted)
     }
 
+    fn note_copy(&mut self, peer: Machine) {
+        if self.is_incoming(peer) {
+            self.copied.insert(peer);
+        }
+    }
+
     /// Returns the highest generation that a peer has shown.
     fn note_generation(&mut self, peer: Machine, generation: u64) -> u64 {
         if !self.roster().is_some_and(|roster| roster.lists(peer)) {
@@ -334,13 +338,33 @@ impl Participant {
 
     /// Handles the answer of a peer that has the same roster.
     fn on_answer(&mut self, request: &Request, peer: Machine, answer: Answer) {
+        if let Answer::Status {
+            has_copied: true, ..
+        } = answer
+        {
+            self.note_copy(peer);
+        }
+
         let is_about_proposal = |proposal: &Proposal| {
             request.stamp == self.stamp() && request.question == question(proposal)
         };
         if self.is_current_status(request) && self.lists_node(peer.id) {
-            self.status_round.on_answer(peer);
+            self.on_status_answered(peer);
         } else if self.proposal.as_ref().is_some_and(is_about_proposal) {
             self.on_vote(peer, answer);
+        }
+    }
+
+    fn on_status_answered(&mut self, peer: Machine) {
+        // The node of a voter may be running on another store for a while. That is no confirmation.
+        let is_other_store = |voter: Machine| voter.id == peer.id && voter != peer;
+        let is_other = self
+            .roster()
+            .is_some_and(|roster| roster.voters().machines().any(is_other_store));
+        if is_other && self.standing != Standing::Confirmed {
+            self.status_round.on_failure(peer.id);
+        } else {
+            self.status_round.on_answer(peer.id);
         }
     }
 
@@ -355,7 +379,7 @@ impl Participant {
                 self.ballot.round = self.ballot.round.max(higher.round);
                 self.proposal = None;
             }
-            Answer::Seen(_) | Answer::Unavailable => {}
+            Answer::Status { .. } | Answer::Unavailable => {}
         }
     }
 
@@ -421,8 +445,10 @@ impl Participant {
     /// Saves a chosen roster, and drops all that was about the previous roster.
     fn adopt(&mut self, roster: Roster) {
         // Peers note only the generations of listed machines, so a machine that is listed again has
-        // to announce its generation again.
-        if !roster.lists(self.machine()) {
+        // to announce its generation again. A machine that has missed versions may have been confirmed
+        // by former voters, or by itself alone.
+        let is_next = self.stamp().map(Stamp::next) == Some(roster.stamp());
+        if !is_next || !roster.lists(self.machine()) {
             self.standing = Standing::Checking;
         }
 

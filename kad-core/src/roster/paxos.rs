@@ -8,6 +8,7 @@ use alloc::collections::BTreeSet;
 
 use super::list::Roster;
 use super::voters::Machine;
+use crate::quorum::majority;
 
 /// The number of one attempt to choose a roster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,10 +54,18 @@ pub(super) struct Proposal {
     pub(super) roster: Roster,
     pub(super) phase: Phase,
     acceptors: BTreeSet<Machine>,
-    /// The number of acceptors that complete a phase.
-    quorum: usize,
+    quorum: Quorum,
     /// The acceptors that have agreed in this phase.
     agreed: BTreeSet<Machine>,
+}
+
+/// The acceptors that complete a phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Quorum {
+    Majority,
+    /// For the first roster. An empty machine may have lost an earlier promise together with its store,
+    /// so a majority would not do.
+    All,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -74,7 +83,7 @@ impl Proposal {
         ballot: Ballot,
         roster: Roster,
         acceptors: BTreeSet<Machine>,
-        quorum: usize,
+        quorum: Quorum,
     ) -> Self {
         Self {
             ballot,
@@ -104,6 +113,7 @@ impl Proposal {
         {
             *adopted = Some(ballot);
             self.roster = roster;
+            self.include_founders();
         }
         self.count(from, Phase::Accepting);
     }
@@ -114,9 +124,24 @@ impl Proposal {
         }
     }
 
+    /// Makes a founding wait for all nodes of its roster, which another founder may have listed.
+    fn include_founders(&mut self) {
+        if self.quorum != Quorum::All {
+            return;
+        }
+        let listed = BTreeSet::from_iter(self.acceptors.iter().map(|acceptor| acceptor.id));
+        let founders = self.roster.machines();
+        self.acceptors
+            .extend(founders.filter(|founder| !listed.contains(&founder.id)));
+    }
+
     fn count(&mut self, from: Machine, next: Phase) {
         self.agreed.insert(from);
-        if self.agreed.len() >= self.quorum {
+        let needed = match self.quorum {
+            Quorum::Majority => majority(self.acceptors.len()),
+            Quorum::All => self.acceptors.len(),
+        };
+        if self.agreed.len() >= needed {
             self.agreed.clear();
             self.phase = next;
         }

@@ -60,8 +60,8 @@ impl Presence {
 
 /// The next change for a cluster whose records have `k` holders; `None` if none is due or possible.
 ///
-/// `observed` has only machines that may vote: those with a durable store, in server mode. A listed
-/// machine without an observation counts as absent since just now.
+/// A machine answers only while it could vote. So it is absent while it is in client mode, or lacks the
+/// space to copy its records. A listed machine without an observation counts as absent since just now.
 #[must_use]
 pub fn plan(
     roster: &Roster,
@@ -172,18 +172,37 @@ impl Planner<'_> {
         let missing = MIN_VOTERS.saturating_sub(wanted.len());
         wanted.extend(overdue.into_iter().take(missing));
 
-        // The last voter with a class stays, as no other voter could take its records.
-        for voter in current
+        let classes = current
             .iter()
-            .filter(|voter| self.presence(voter.machine) != Presence::Gone)
-        {
-            let is_held = |class| wanted.iter().any(|other| other.classes.contains(class));
-            let is_wanted = wanted.iter().any(|other| other.machine == voter.machine);
-            if !is_wanted && !voter.classes.iter().all(is_held) {
-                wanted.push(voter.clone());
+            .flat_map(|voter| voter.classes.iter().copied());
+        for class in BTreeSet::from_iter(classes) {
+            if !self.can_move(class, &VoterSet::new(wanted.clone())?) {
+                self.keep_holders(class, &mut wanted);
             }
         }
         VoterSet::new(wanted)
+    }
+
+    /// Whether the records of a class can be copied to the `wanted` voters.
+    fn can_move(&self, class: ReplicaClass, wanted: &VoterSet) -> bool {
+        let answers = |machine| self.presence(machine).answers();
+        wanted.with_class(class).next().is_some()
+            && wanted.has_quorums(class, self.k, answers)
+            && self.roster.voters().has_quorums(class, self.k, answers)
+    }
+
+    /// Leaves a class with its present holders, so that the other classes can move without it.
+    fn keep_holders(&self, class: ReplicaClass, wanted: &mut Vec<Voter>) {
+        for voter in wanted.iter_mut() {
+            voter.classes.remove(&class);
+        }
+        for machine in self.roster.voters().with_class(class) {
+            let kept = wanted.extract_if(.., |voter| voter.machine.id == machine.id);
+            let kept = kept.last().filter(|voter| voter.machine == machine);
+            let mut classes = kept.map(|voter| voter.classes).unwrap_or_default();
+            classes.insert(class);
+            wanted.push(Voter { machine, classes });
+        }
     }
 
     /// The learners that answer and stay, with their uptimes, longest first.

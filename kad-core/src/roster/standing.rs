@@ -1,13 +1,13 @@
 //! Whether a machine may vote, which it may not until its store is known to be current.
 //!
-//! After a start, the machine sends its status to the voters twice. The first round asks whether a
-//! voter has seen a later generation than the store has. The machine then begins a new generation, and
-//! the second round makes the voters save that generation before the machine casts a vote in it.
+//! After a start, the machine sends its status to all other machines twice. The first round asks whether a
+//! peer has seen a later generation than the store has. The machine then begins a new generation, and
+//! the second round makes the peers save that generation before the machine casts a vote in it.
 //!
 //! The generation grows only after the first round. Otherwise a restored machine that restarts often
 //! enough in isolation would catch up with the generation that it has lost.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
 
 use super::list::Roster;
 use super::voters::Machine;
@@ -24,32 +24,37 @@ pub(super) enum Standing {
 /// The peers that have answered the current status of this machine, or have failed to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct StatusRound {
-    /// The machine that has answered for a node; `None` if the request has failed.
-    peers: BTreeMap<NodeId, Option<Machine>>,
+    answered: BTreeSet<NodeId>,
+    /// The peers that have failed since the latest new answer.
+    failed: BTreeSet<NodeId>,
 }
 
 impl StatusRound {
-    pub(super) fn on_answer(&mut self, peer: Machine) {
-        self.peers.insert(peer.id, Some(peer));
+    pub(super) fn on_answer(&mut self, peer: NodeId) {
+        // This machine may have been cut off when the other requests failed.
+        if self.answered.insert(peer) {
+            self.failed.clear();
+        }
     }
 
     pub(super) fn on_failure(&mut self, peer: NodeId) {
-        self.peers.entry(peer).or_default();
+        self.failed.insert(peer);
     }
 
     pub(super) fn has_answered(&self, peer: NodeId) -> bool {
-        self.peers.get(&peer).is_some_and(Option::is_some)
+        self.answered.contains(&peer)
     }
 
-    /// Whether each running voter has answered, and these are a majority together with `local`. A
-    /// round that waited for all voters would make a restart fail while any voter is down.
+    /// Whether each running machine has answered, and a majority of the voters is among them or is
+    /// `local`. A round that waited for all voters would make a restart fail while any voter is down.
     pub(super) fn is_complete(&self, roster: &Roster, local: Machine) -> bool {
-        let has_ended = |voter: Machine| voter.id == local.id || self.peers.contains_key(&voter.id);
-        let has_answered =
-            |&voter: &Machine| voter == local || self.peers.get(&voter.id) == Some(&Some(voter));
+        let has_ended = |Machine { id, .. }| {
+            id == local.id || self.has_answered(id) || self.failed.contains(&id)
+        };
+        let has_answered = |&voter: &Machine| voter == local || self.has_answered(voter.id);
 
         let voters = roster.voters().machines();
-        roster.voter_sets().all(|set| set.machines().all(has_ended))
+        roster.machines().all(has_ended)
             && voters.clone().filter(has_answered).count() >= majority(voters.count())
     }
 }

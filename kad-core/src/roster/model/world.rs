@@ -202,12 +202,10 @@ impl World {
     fn fates(&self, scenario: &Scenario, from: usize, to: usize, request: &Request) -> Vec<Fate> {
         let sender = self.participant(from);
         let is_status = matches!(request.question, Question::Status { .. });
-        // Only a proposer has a use for the news that a machine has copied.
-        let is_proposer = scenario.proposers.iter().any(|&(host, _)| host == to);
-        // A founding ends with its roster, so its machines need not be confirmed.
-        let tells_nothing = (sender.is_confirmed() || scenario.voters == 0)
+        let reports_copy = scenario.is_proposer(to) && sender.has_copied(sender.machine());
+        let tells_nothing = sender.is_confirmed()
             && self.participant(to).roster() == sender.roster()
-            && !(is_proposer && sender.has_copied(sender.machine()));
+            && !reports_copy;
         if scenario.is_reduced && is_status && tells_nothing {
             return Vec::new();
         }
@@ -312,10 +310,10 @@ impl World {
         let mut response = self.hosts[message.to]
             .participant
             .on_request(message.request.clone());
-        if let Answer::Seen(generation) = &mut response.answer
+        if let Answer::Status { seen, .. } = &mut response.answer
             && scenario.flaw == Some(Flaw::UnnoticedRestore)
         {
-            *generation = 0;
+            *seen = 0;
         }
         response
     }
@@ -378,17 +376,12 @@ impl World {
         if scenario.flaw != Some(Flaw::SameIncarnation) {
             machine.incarnation += 1 << 32;
         }
-        let mut saved = Saved::new(machine);
-        // The flaw includes the generation, or peers would detect the wipe as a restore.
-        if scenario.flaw == Some(Flaw::SameIncarnation) {
-            saved.generation = self.participant(host).saved().generation;
-        }
 
         self.budget.wipes -= 1;
         // A wiped peer is not a witness of a restore.
         self.budget.restores = 0;
         self.hosts[host].has_record = false;
-        self.start(host, saved);
+        self.start(host, Saved::new(machine));
     }
 
     /// Restores a disk, which each peer can detect: all have seen a later generation.
@@ -409,8 +402,14 @@ impl World {
     }
 
     fn end_step(&mut self, scenario: &Scenario) {
-        for Host { participant, .. } in &mut self.hosts {
+        for (index, Host { participant, .. }) in self.hosts.iter_mut().enumerate() {
             if scenario.is_reduced {
+                if scenario.budget.restores == 0 {
+                    participant.assume_confirmed();
+                }
+                if !scenario.is_proposer(index) {
+                    participant.forget_copies();
+                }
                 participant.forget_peers();
             }
             if let Some(roster) = participant.roster() {

@@ -128,3 +128,44 @@ fn a_roster_takes_no_more_than_its_limit_of_machines() {
     let settled = settle(roster(3), &observe(&[OLD; MAX_MACHINES + 1]));
     assert_eq!(settled.voters().iter().count(), MAX_MACHINES);
 }
+
+/// Five voters, of which the first `holders` have an optional class.
+fn with_class(holders: usize) -> (Roster, BTreeMap<Machine, Observation>) {
+    let mut observed = observe(&[OLD; 5]);
+    for seen in observed.values_mut().take(holders) {
+        seen.classes.insert(ReplicaClass::KeyValue);
+    }
+    (settle(roster(5), &observed), observed)
+}
+
+#[test]
+fn a_lost_voter_with_a_class_of_its_own_does_not_block_other_changes() {
+    let (roster, mut observed) = with_class(1);
+    observed.get_mut(&machine(0)).unwrap().presence = GONE;
+    observed.get_mut(&machine(4)).unwrap().presence = LEAVING;
+    let roles = roles(&settle(roster, &observed), 5);
+    assert!(roles.ends_with('-'), "{roles}");
+}
+
+#[test]
+fn a_dead_voter_of_two_with_a_class_does_not_block_other_changes() {
+    let (roster, mut observed) = with_class(2);
+    observed.get_mut(&machine(0)).unwrap().presence = DEAD;
+    observed.get_mut(&machine(4)).unwrap().presence = LEAVING;
+    let roles = roles(&settle(roster, &observed), 5);
+    assert!(roles.ends_with('-'), "{roles}");
+}
+
+#[test]
+fn a_class_keeps_its_last_holder_although_that_restarts_without_it() {
+    let (roster, mut observed) = with_class(1);
+    observed.get_mut(&machine(0)).unwrap().classes.clear();
+    let roster = settle(roster, &observed);
+
+    // Another voter takes the class. It must have to copy from the machine with the records.
+    let classes = &mut observed.get_mut(&machine(1)).unwrap().classes;
+    classes.insert(ReplicaClass::KeyValue);
+    let change = plan(&roster, K, &observed).unwrap();
+    let joint = roster.changed(change).unwrap();
+    assert!(!joint.has_enough_sources(K, |source| source != machine(0)));
+}
