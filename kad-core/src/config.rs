@@ -43,6 +43,12 @@ pub struct Config {
     /// The [classes](crate::record::RecordTypes::classes) of the optional kinds of record that this
     /// node holds and repairs, ascending. Default: key-value pairs.
     pub optional_classes: Vec<ReplicaClass>,
+    /// In a cluster that has three voters, the uptime after which this node asks to become a voter too.
+    /// Default 10 min, so that short jobs never count for quorums.
+    pub promotion_delay: Duration,
+    /// The fewest storing nodes, this node included, that found a cluster. Default 1. Raise it if the
+    /// bootstrap nodes are only those that a DNS name or discovery yields at the moment.
+    pub founders: usize,
     /// The routing table.
     pub table: TableConfig,
     /// The node refreshes a bucket with a lookup after this time without one. Default 1 h (paper,
@@ -133,6 +139,8 @@ impl Config {
             network_kind: NetworkKind::Open,
             adopts_network_kind: false,
             optional_classes: vec![ReplicaClass::KeyValue],
+            promotion_delay: Duration::from_secs(600),
+            founders: 1,
             table: TableConfig::new(k),
             refresh_interval: hour,
             repair_interval: hour,

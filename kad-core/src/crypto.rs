@@ -52,6 +52,8 @@ pub enum Domain {
     MainlineRendezvous,
     /// The salt of the peer record that a server stores in the Mainline DHT.
     MainlineSalt,
+    /// The saved state of a machine in a cluster, and the list of a cluster's machines.
+    Roster,
 }
 
 impl Domain {
@@ -68,6 +70,7 @@ impl Domain {
             Self::RecordDigest => "nautilus-kad 2026-11 record digest",
             Self::Fingerprint => "nautilus-kad 2026-11 fingerprint",
             Self::ConnectionReset => "nautilus-kad 2026-11 connection reset",
+            Self::Roster => "nautilus-kad 2027-01 roster",
             Self::Datagram => "nautilus-kad 2026-11 datagram",
             Self::EndpointRequest => "nautilus-kad 2026-12 endpoint request",
             Self::EndpointSecret => "nautilus-kad 2026-12 endpoint secret",

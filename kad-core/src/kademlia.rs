@@ -15,13 +15,15 @@
 //! | `store.rs` | operations on the local store |
 //! | `timers.rs` | the deadlines of requests, queries and the maintenance |
 //! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for leased records |
-//! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which machines of a cluster count |
+//! | `repair.rs`, `storing_nodes.rs` | when a repair runs; which nodes of a trusted network count |
+//! | `cluster.rs`, `restarts.rs` | the roster of a cluster; queries whose voters change |
 //! | `catch_up.rs` | whether this node has fetched the records that were written without it |
 //! | `spans.rs` | what the feature `tracing` logs |
 
 mod admission;
 mod batches;
 mod catch_up;
+mod cluster;
 mod contacts;
 mod dial_limits;
 mod lookups;
@@ -32,6 +34,7 @@ mod queries;
 mod repair;
 mod replication;
 mod requests;
+mod restarts;
 mod serving;
 mod slow_holders;
 mod slow_subnets;
@@ -57,6 +60,7 @@ use self::store::PendingStoreOp;
 use self::timers::{Timer, Timers};
 use self::voters::Join;
 use crate::clocks::Clocks;
+use crate::cluster::Cluster;
 use crate::id::prefix::Prefix;
 use crate::limits::write_limits::{REWRITE_BURST, WriteLimits};
 use crate::lookup::RecentHolders;
@@ -124,6 +128,8 @@ pub struct Kademlia<A> {
     maintenance: Maintenance,
     replication: Replication,
     storing_nodes: StoringNodes<A>,
+    /// `None` outside a cluster.
+    cluster: Option<Box<Cluster<A>>>,
     samples: Samples,
     recent_holders: RecentHolders<A>,
     write_limits: WriteLimits,
@@ -148,6 +154,7 @@ impl<A: Address> Kademlia<A> {
             client_mode: config.client_mode,
             is_leaving: false,
             storing_nodes: StoringNodes::new(Vec::new()),
+            cluster: None,
             now,
             out: Outbox::new(),
             table: RoutingTable::new(local, config.table.clone()),
@@ -185,6 +192,7 @@ impl<A: Address> Kademlia<A> {
             config,
         };
         node.set_maintenance_timer();
+        node.reset_cluster();
         node
     }
 
@@ -214,6 +222,9 @@ impl<A: Address> Kademlia<A> {
     fn step(&mut self, now: Now, out: &mut Outbox<A>, work: impl FnOnce(&mut Self)) {
         let was_set_back = self.clocks.on_input(self.now, now);
         self.now = now;
+        if let Some(cluster) = &mut self.cluster {
+            cluster.set_time(now);
+        }
         if was_set_back {
             // The holders may have refused the leases while the clock was ahead.
             self.replication.scan_by(now.monotonic);
@@ -224,6 +235,9 @@ impl<A: Address> Kademlia<A> {
         mem::swap(&mut self.out, out);
         work(self);
         self.run_operations();
+        while self.run_cluster() {
+            self.run_operations();
+        }
         mem::swap(&mut self.out, out);
         let next = self.next_deadline();
         if self.deadline.replace(next) != Some(next) {
@@ -264,6 +278,9 @@ impl<A: Address> Kademlia<A> {
             }
             Input::SetLeaving { is_leaving } => self.set_leaving(is_leaving),
             Input::Forget { id } => self.on_departed(id),
+            Input::Rejoin => self.with_cluster(|cluster| cluster.set_left(false)),
+            Input::RefreshRoster => self.with_cluster(Cluster::refresh),
+            Input::Recover => self.with_cluster(Cluster::recover),
             Input::Exclude { id } => self.exclude(id),
             Input::SetJoining { is_joining } => self.set_joining(is_joining),
             Input::SetBootstrapNodes { ids } => self.set_bootstrap_nodes(ids),
@@ -279,6 +296,7 @@ impl<A: Address> Kademlia<A> {
                 Some(Timer::Request(handle)) => self.on_request_timer(handle),
                 Some(Timer::Query(handle)) => self.on_query_timer(handle),
                 Some(Timer::Operation(id)) => self.on_operation_timer(id),
+                Some(Timer::Cluster) => self.with_cluster(Cluster::wake),
                 Some(Timer::Maintenance) => self.on_maintenance_timer(),
                 None => return,
             }
@@ -363,15 +381,30 @@ impl<A: Address> Kademlia<A> {
         Density::new(&self.samples, &self.table, &self.config)
     }
 
-    /// This node's id, if this node stores records for others.
+    /// This node's id, if this node is a holder of records: a server that takes records and, in a
+    /// cluster, has a vote.
     fn holder_id(&self) -> Option<NodeId> {
-        (self.takes_records() && !self.client_mode).then(|| self.local_id())
+        let has_vote = self.cluster.as_deref().is_none_or(Cluster::has_vote);
+        (self.takes_records() && !self.client_mode && has_vote).then(|| self.local_id())
     }
 
-    /// Whether this node takes records of others while it is a server.
+    /// Whether this node takes records of others while it is a server. A voter does so while it leaves,
+    /// because quorums count it.
     #[must_use]
     pub fn takes_records(&self) -> bool {
-        self.config.stores && !self.is_leaving
+        let has_vote = || self.cluster.as_deref().is_some_and(Cluster::has_vote);
+        self.config.stores && (!self.is_leaving || has_vote())
+    }
+
+    fn with_cluster(&mut self, change: impl FnOnce(&mut Cluster<A>)) {
+        if let Some(cluster) = &mut self.cluster {
+            change(cluster);
+        }
+    }
+
+    /// The requests of peers that wait until the cluster has loaded or saved its state.
+    pub(crate) fn requests_of_cluster(&self) -> usize {
+        (self.cluster.as_deref()).map_or(0, Cluster::count_waiting_requests)
     }
 
     fn emit(&mut self, event: Event<A>) {

@@ -159,6 +159,7 @@ extern crate alloc;
 extern crate std;
 
 mod clocks;
+pub mod cluster;
 mod config;
 mod contact;
 pub mod crypto;

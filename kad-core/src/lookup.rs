@@ -36,6 +36,7 @@ mod recent;
 mod shortlist;
 mod sybil_defence;
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 pub(crate) use self::delays::{CHECK_INTERVAL, Delays, MIN_ALLOWANCE, SlowSubnets};
@@ -145,6 +146,8 @@ pub(crate) enum Step<A> {
 pub(crate) struct Lookup<A> {
     config: LookupConfig,
     shortlist: Shortlist<A>,
+    /// The only nodes that it asks, in a cluster.
+    machines: Option<BTreeSet<NodeId>>,
     /// The progress of each path.
     paths: Vec<PathState>,
     check: PathCheck<A>,
@@ -188,6 +191,7 @@ impl<A: Address> Lookup<A> {
                 config.fault_domain,
                 config.reach,
             ),
+            machines: None,
             paths: alloc::vec![PathState::default()],
             check: PathCheck::new(),
             is_asking_one: false,
@@ -206,6 +210,29 @@ impl<A: Address> Lookup<A> {
         lookup
     }
 
+    /// A lookup that asks no other nodes than these `machines`. Referrals only add addresses.
+    pub(crate) fn among(
+        machines: BTreeSet<NodeId>,
+        local: NodeId,
+        target: Key,
+        config: LookupConfig,
+        seeds: impl Iterator<Item = Seed<A>>,
+    ) -> Self {
+        let mut lookup = Self::new(local, target, config, core::iter::empty());
+        lookup.machines = Some(machines);
+        lookup.add_seeds(seeds);
+        lookup
+    }
+
+    /// The nodes of [`among`](Self::among).
+    pub(crate) fn machines(&self) -> impl Iterator<Item = NodeId> {
+        self.machines.iter().flatten().copied()
+    }
+
+    fn may_add(&self, id: NodeId) -> bool {
+        (self.machines.as_ref()).is_none_or(|machines| machines.contains(&id))
+    }
+
     /// Adds candidates to a running lookup.
     pub(crate) fn add_seeds(&mut self, seeds: impl Iterator<Item = Seed<A>>) {
         for seed in seeds {
@@ -215,6 +242,9 @@ impl<A: Address> Lookup<A> {
     }
 
     fn add_seed(&mut self, seed: Seed<A>, path: u8) {
+        if !self.may_add(seed.contact.id) {
+            return;
+        }
         let rtt = micros(seed.rtt.unwrap_or(self.config.median_rtt));
         let hint = Hint { rtt, depth: 1 };
         self.shortlist
@@ -415,8 +445,10 @@ impl<A: Address> Lookup<A> {
         let mut rtt = referrer_hint.rtt / 2;
         let step = micros(self.config.median_rtt) / 10;
         for contact in closer {
-            self.shortlist
-                .insert(contact, referrer, path, Hint { rtt, depth });
+            if self.may_add(contact.id) {
+                self.shortlist
+                    .insert(contact, referrer, path, Hint { rtt, depth });
+            }
             rtt = rtt.saturating_add(step);
         }
         self.shortlist.limit_referrals(referrer);

@@ -15,9 +15,9 @@ pub const MAX_VALUE: usize = 256 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum NetworkKind {
-    /// A fixed set of trusted machines. A peer may use the whole store, and addresses do not affect
-    /// placement. A machine that does not answer still counts as a holder, so a write fails unless
-    /// more than half of the machines acknowledge it. Only a cluster keeps key-value pairs
+    /// Trusted machines that agree on a [roster](crate::cluster). A peer may use the whole store, and
+    /// addresses do not affect placement. A voter that does not answer still counts as a holder, so a
+    /// write fails unless more than half of its holders acknowledge it. Only a cluster keeps key-value pairs
     /// [permanently](crate::operation::Retention::Permanent).
     Cluster,
     /// Trusted nodes that come and go. This is like [`Cluster`](Self::Cluster), but only nodes that

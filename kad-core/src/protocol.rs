@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `message.rs` | PING, FIND_NODE, FIND_VALUE, STORE and the other messages |
 //! | `call.rs` | requests that an application defines |
+//! | `stamp.rs` | how messages name the roster of a cluster |
 //! | `summary.rs` | the fingerprints by which two holders compare their stores |
 //! | `serialization.rs`, `serde_bytes.rs` | the feature `serde` |
 
@@ -25,12 +26,15 @@ pub(crate) mod message;
 pub(crate) mod serde_bytes;
 #[cfg(feature = "serde")]
 pub(crate) mod serialization;
+pub(crate) mod stamp;
 pub(crate) mod summary;
 
 pub use self::call::{Call, CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
 pub use self::message::{
-    Coverage, Failure, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
-    MAX_RECORD_BYTES, MAX_RECORDS, Offered, Rejection, Request, Response, Space, StoreEntry, Want,
+    Coverage, Failure, FindValue, Found, MAX_CLOSER, MAX_MACHINES, MAX_OFFER_HOLDERS,
+    MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES, MAX_RECORDS, MAX_ROSTER_BYTES, Offered, Rejection,
+    Request, Response, Space, StoreEntry, Want,
 };
 #[cfg(feature = "serde")]
 pub use self::serialization::InvalidMessage;
+pub use self::stamp::{DeploymentId, Responder, RosterVersion, Stamp};

@@ -22,6 +22,7 @@ mod trace;
 mod transfer_times;
 mod upload;
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 pub(crate) use self::bootstrap::Bootstrap;
@@ -35,10 +36,14 @@ pub(crate) use self::upload::Upload;
 use crate::config::{QUERY_TIMEOUT, RequestTimeouts};
 use crate::interface::outcome::QueryStats;
 use crate::lookup::Lookup;
+use crate::operation::Search;
 use crate::protocol::message::{MAX_CLOSER, MAX_RECORD_BYTES, Response};
 use crate::query::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::quorum::{Reason, Vote, Voters};
-use crate::replication::{AntiEntropy, Census, IncomingOffer, Publish, StoreReason, StoreTask};
+use crate::replication::replicas::Payload;
+use crate::replication::{
+    AntiEntropy, BulkWrite, Census, IncomingOffer, Publish, StoreReason, StoreTask, Write,
+};
 use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
 use crate::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
@@ -61,6 +66,8 @@ pub(crate) struct Query<A> {
     transfer_times: TransferTimes,
     /// `None` unless it is an upload in an open network.
     pub(crate) upload: Option<Upload>,
+    /// Whether it is a read or a write in a cluster whose roster this node does not have.
+    lacks_roster: bool,
     last_rtt: Duration,
     pub(crate) last_error: QueryError,
     pub(crate) stats: QueryStats,
@@ -68,6 +75,25 @@ pub(crate) struct Query<A> {
     pub(crate) requests: Vec<Handle>,
     pub(crate) lookup: Option<Lookup<A>>,
     pub(crate) task: Task<A>,
+    /// `None` unless it can start again under another roster.
+    pub(crate) restart: Option<Box<Restart>>,
+}
+
+/// A read or a write of the application.
+#[derive(Debug, Clone)]
+pub(crate) enum QuorumCommand {
+    Read(Search),
+    Write(Write),
+    BulkWrite(Vec<Payload>, BulkWrite),
+}
+
+/// What it takes to start a query again (`kademlia/restarts.rs`).
+#[derive(Debug)]
+pub(crate) struct Restart {
+    pub(crate) command: QuorumCommand,
+    /// The pauses so far, and the end of the current pause.
+    pub(crate) pauses: u8,
+    pub(crate) at: Option<Instant>,
 }
 
 /// What a query is for.
@@ -81,6 +107,8 @@ pub(crate) enum Task<A> {
     Bootstrap(Bootstrap),
     Single(SingleRequest<A>),
     AntiEntropy(AntiEntropy<A>),
+    /// The copy of an incoming voter.
+    Copy(AntiEntropy<A>),
     Census(Census<A>),
     IncomingOffer(IncomingOffer<A>),
 }
@@ -95,7 +123,7 @@ impl<A: Address> Task<A> {
             Self::Publish(task) => task,
             Self::Bootstrap(task) => task,
             Self::Single(task) => task,
-            Self::AntiEntropy(task) => task,
+            Self::AntiEntropy(task) | Self::Copy(task) => task,
             Self::Census(task) => task,
             Self::IncomingOffer(task) => task,
         }
@@ -110,7 +138,7 @@ impl<A: Address> Task<A> {
             Self::Publish(task) => task,
             Self::Bootstrap(task) => task,
             Self::Single(task) => task,
-            Self::AntiEntropy(task) => task,
+            Self::AntiEntropy(task) | Self::Copy(task) => task,
             Self::Census(task) => task,
             Self::IncomingOffer(task) => task,
         }
@@ -120,11 +148,16 @@ impl<A: Address> Task<A> {
 impl<A: Address> Query<A> {
     pub(crate) fn new(
         id: Option<QueryId>,
-        task: Task<A>,
+        mut task: Task<A>,
         lookup: Option<Lookup<A>>,
         now: Instant,
     ) -> Self {
+        let named = task
+            .as_dyn_mut()
+            .voters()
+            .and_then(|voters| voters.named.as_ref());
         Self {
+            lacks_roster: named.is_some_and(|named| !named.has_roster()),
             id,
             is_reported: false,
             started: now,
@@ -137,6 +170,7 @@ impl<A: Address> Query<A> {
             requests: Vec::new(),
             lookup,
             task,
+            restart: None,
         }
     }
 
@@ -173,6 +207,8 @@ impl<A: Address> Query<A> {
         is_alive: impl Fn(&Contact<A>) -> bool,
     ) -> Result<(), InvalidResponse> {
         let stores_nothing = response.sender_stores() == Some(false);
+        let is_vote = matches!(response, Response::Values { .. } | Response::Stored { .. });
+        let responder = response.responder();
         let update = self.task.as_dyn_mut().on_response(from, response)?;
         if let Some(voters) = self.voters() {
             let vote = if stores_nothing {
@@ -181,6 +217,9 @@ impl<A: Address> Query<A> {
                 Vote::Pending
             };
             voters.insert(from, vote);
+            if let Some(named) = voters.named.as_mut().filter(|_| is_vote) {
+                named.on_response(from.id, responder);
+            }
         }
         if let Some(lookup) = &mut self.lookup {
             let closer = update.closer.into_iter().take(MAX_CLOSER);
@@ -280,7 +319,10 @@ impl<A: Address> Query<A> {
 
     /// Whether it moves many records, so that a slow peer delays it.
     const fn is_bulk(&self) -> bool {
-        matches!(self.task, Task::Publish(_) | Task::AntiEntropy(_))
+        matches!(
+            self.task,
+            Task::Publish(_) | Task::AntiEntropy(_) | Task::Copy(_)
+        )
     }
 
     /// Whether it republishes leased records, or reads the newer version of one.
@@ -301,6 +343,10 @@ impl<A: Address> Query<A> {
     /// Whether it is one of the two halves of a repair.
     pub(crate) const fn is_repair(&self) -> bool {
         self.id.is_none() && matches!(self.task, Task::AntiEntropy(_) | Task::Census(_))
+    }
+
+    pub(crate) const fn is_copy(&self) -> bool {
+        matches!(self.task, Task::Copy(_))
     }
 
     /// Whether it is a [`Read::Large`](crate::Read::Large).
@@ -376,9 +422,11 @@ impl<A: Address> Query<A> {
             Task::FindNode(_) | Task::Call(_) | Task::Bootstrap(_) | Task::Single(_) => true,
             Task::FindValue(task) => !task.is_large(),
             Task::Store(task) => !task.is_offered(),
-            Task::Publish(_) | Task::AntiEntropy(_) | Task::Census(_) | Task::IncomingOffer(_) => {
-                false
-            }
+            Task::Publish(_)
+            | Task::AntiEntropy(_)
+            | Task::Copy(_)
+            | Task::Census(_)
+            | Task::IncomingOffer(_) => false,
         }
     }
 
@@ -428,6 +476,15 @@ impl<A: Address> Query<A> {
             (Task::FindValue(task), Some(lookup)) => task.lacks_votes(lookup),
             (Task::Store(task), Some(lookup)) => !task.has_majority(lookup),
             _ => false,
+        }
+    }
+
+    /// Whether it is a read or a write that has asked all its voters, and lacks a quorum.
+    pub(crate) fn misses_quorum(&self) -> bool {
+        match (&self.task, &self.lookup) {
+            (Task::Store(task), Some(lookup)) => task.misses_quorum(lookup),
+            (Task::Publish(task), Some(lookup)) => task.misses_quorum(lookup),
+            _ => self.lacks_votes(),
         }
     }
 
@@ -483,6 +540,7 @@ impl<A: Address> Query<A> {
             error: match (&self.task, self.stats.requests) {
                 (Task::Single(_), 0) => QueryError::NotAsked,
                 (Task::Single(_), _) => self.last_error,
+                (_, 0) if self.lacks_roster && contacts > 0 => QueryError::NoRoster,
                 (_, 0) => QueryError::NoContacts,
                 (_, _) if self.last_error == QueryError::NotAdmitted => self.last_error,
                 (_, _) => QueryError::Unanswered,

@@ -6,6 +6,7 @@
 //!
 //! | storing nodes | N | W | R |
 //! |---|---|---|---|
+//! | any number in a cluster | their number, at most k | a majority | a majority |
 //! | up to k | their number | a majority | a majority |
 //! | more than k | k, by default 20 | 15 | 6 |
 //!
@@ -15,8 +16,8 @@
 //! # Which nodes count
 //!
 //! A node that fails or refuses during an operation still counts towards N, so failures do not
-//! lower the quorum. In a [cluster](crate::NetworkKind::Cluster), a node counts until it leaves or
-//! is forgotten. In other networks, a node counts until it announces its shutdown or drops out of
+//! lower the quorum. In a [cluster](crate::cluster), the roster names the holders, and
+//! no other node counts. In other networks, a node counts until it announces its shutdown or drops out of
 //! the routing table. Nodes that store nothing never count. Nodes that do not support the kind of
 //! record lower N only if the network is small enough for the lookup to reach all known storing
 //! nodes.
@@ -36,14 +37,15 @@
 //! With fewer than four subnets, every node votes. If some nodes share a subnet, that subnet might
 //! form a quorum by itself, so a write waits for up to 15 holders and a read asks all holders.
 //!
-//! Quorums are sloppy: the next closest nodes replace absent nodes. So both sides of a partition
-//! may reach a quorum, except in a cluster of at most k nodes.
+//! Outside a cluster, quorums are sloppy: the next closest nodes replace absent nodes. So both sides of
+//! a partition may reach a quorum.
 //!
 //! # Source files
 //!
 //! | file | content |
 //! |---|---|
 //! | `tally.rs`, `membership.rs` | which nodes vote, and the count of their votes |
+//! | `voter_set.rs`, `electorate.rs` | the holders that the roster of a cluster names |
 //! | `sizes.rs` | N, W and R |
 //! | `decide.rs` | whether the votes are enough |
 //! | `count.rs`, `cause.rs` | the result, as applications see it |
@@ -51,17 +53,22 @@
 mod cause;
 mod count;
 mod decide;
+mod electorate;
 pub(crate) mod membership;
 mod sizes;
 mod tally;
+mod voter_set;
 
 pub use self::cause::{Cause, Reason};
 pub use self::count::{ReplicaCount, Shortfall};
 pub(crate) use self::decide::{Decision, Goal, Objections, WriteGoal, decide};
+pub(crate) use self::electorate::{Electorate, NamedVoters};
 pub(crate) use self::sizes::{Quorums, majority};
 #[cfg(feature = "tracing")]
 pub(crate) use self::tally::summary::Summary;
 pub(crate) use self::tally::{Poll, Tally, Vote, Voters};
+#[doc(hidden)]
+pub use self::voter_set::{Machine, Voter, VoterSet};
 
 /// The acknowledgements for which a [`Command::Store`](crate::Command::Store) waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

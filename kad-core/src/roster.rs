@@ -2,7 +2,7 @@
 //!
 //! The roster names the *voters*, which hold the records and count for quorums. The other machines are
 //! *learners*. Only the roster needs consensus: records keep their quorums, and there is no leader on
-//! their path. [`Kademlia`](crate::Kademlia) does not use this module yet.
+//! their path. `cluster.rs` drives this module.
 //!
 //! # Versions
 //!
@@ -18,8 +18,8 @@
 //!       └──────── Abort ───────┘
 //! ```
 //!
-//! 1. Each operation names its version of the roster. A machine that has saved a later version does
-//!    not vote on it ([`Participant::votes_under`]).
+//! 1. Each vote names the voters that its machine knows. An operation does not count the vote of a
+//!    machine that knows later voters ([`Participant::responder`]).
 //! 2. Each incoming voter copies its records from old voters that have saved the joint version, until
 //!    these are a quorum for every key. That quorum overlaps each write quorum of an earlier version,
 //!    so the copy has all earlier writes. It also denies a quorum to all further operations of earlier
@@ -42,13 +42,14 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `list.rs`, `voters.rs` | one version of the roster; the holders and quorums of a set of voters |
+//! | `list.rs` | one version of the roster |
 //! | `paxos.rs` | the agreement on the next version |
-//! | `message.rs` | requests and responses |
+//! | `message.rs`, `report.rs`, `encoding.rs` | requests and responses, and their bytes |
 //! | `participant.rs`, `standing.rs` | the state machine of one machine; whether it may vote after a start |
 //! | `plan.rs` | which change is due |
 //! | `model.rs` | a model check of these files |
 
+mod encoding;
 mod list;
 mod message;
 #[cfg(test)]
@@ -56,12 +57,16 @@ mod model;
 mod participant;
 mod paxos;
 mod plan;
+mod report;
 mod standing;
-mod voters;
 
-pub use self::list::{Change, DeploymentId, InvalidChange, MAX_MACHINES, Roster, Stamp, Version};
+pub use self::encoding::Encoded;
+pub use self::list::{Change, InvalidChange, Roster};
 pub use self::message::{Answer, Question, Request, Response};
 pub use self::participant::{Participant, Saved};
 pub use self::paxos::{Acceptor, Ballot};
+pub(crate) use self::plan::{MIN_VOTERS, SETTLING_TIME};
 pub use self::plan::{Observation, Presence, plan};
-pub use self::voters::{Machine, Voter, VoterSet};
+pub use self::report::{Founding, Report, Role};
+pub use crate::protocol::{DeploymentId, MAX_MACHINES, Stamp};
+pub use crate::quorum::{Machine, Voter, VoterSet};

@@ -22,6 +22,7 @@ mod error;
 mod records;
 mod requests;
 mod responses;
+mod rosters;
 mod summaries;
 
 use alloc::sync::Arc;
@@ -110,6 +111,10 @@ const EXTENSION_EXTERNAL_ADDRESS: u16 = 2;
 /// Number of the extension of PONG that carries the software version of its sender.
 const EXTENSION_SOFTWARE_VERSION: u16 = 3;
 
+/// Number of the extension that names the cluster in STORE, and the responder in VALUES, STORED and
+/// COMPARED.
+const EXTENSION_CLUSTER: u16 = 4;
+
 /// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is
 /// answered with STORED, and FORGET like SPACE.
 mod kind {
@@ -123,6 +128,7 @@ mod kind {
     pub(super) const SPACE: u8 = 0x08;
     pub(super) const FORGET: u8 = 0x09;
     pub(super) const CALL: u8 = 0x0a;
+    pub(super) const ROSTER: u8 = 0x0b;
     pub(super) const RESPONSE: u8 = 0x80;
     pub(super) const PONG: u8 = 0x81;
     pub(super) const NODES: u8 = 0x82;
@@ -132,6 +138,7 @@ mod kind {
     pub(super) const FETCHED: u8 = 0x86;
     pub(super) const FREE_SPACE: u8 = 0x88;
     pub(super) const CALLED: u8 = 0x8a;
+    pub(super) const ROSTER_ANSWER: u8 = 0x8b;
     pub(super) const REJECTED: u8 = 0xff;
 }
 
@@ -221,9 +228,14 @@ impl Codec {
             write_socket(&mut part, address).map(|()| part.into_part())
         });
         let external_address = external_address.transpose()?;
+        let deployment = match request {
+            Request::Store { deployment, .. } => deployment.map(|id| id.0.to_be_bytes()),
+            _ => None,
+        };
         body.finish_with(&[
             wants_peer_record.then_some((EXTENSION_PEER_RECORD, &[])),
             (external_address.as_deref()).map(|address| (EXTENSION_EXTERNAL_ADDRESS, address)),
+            deployment.as_ref().map(|id| (EXTENSION_CLUSTER, &id[..])),
         ])
     }
 
@@ -282,11 +294,19 @@ impl Codec {
         let (header, mut body) = body::open(&frame)?;
         let mut request =
             requests::read(&mut Context::new(self, now, &frame), header.kind, &mut body)?;
-        let [extension, address] =
-            body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_EXTERNAL_ADDRESS])?;
+        let [extension, address, cluster] = body.finish_with([
+            EXTENSION_PEER_RECORD,
+            EXTENSION_EXTERNAL_ADDRESS,
+            EXTENSION_CLUSTER,
+        ])?;
         match &mut request {
             Request::FindNode { peer_record, .. } => *peer_record = extension.is_some(),
-            Request::Store { is_passed_on, .. } => {
+            Request::Store {
+                is_passed_on,
+                deployment,
+                ..
+            } => {
+                *deployment = cluster.map(rosters::read_deployment).transpose()?;
                 *is_passed_on = header.flags & FLAG_PASSED_ON != 0;
             }
             _ => {}
@@ -334,9 +354,14 @@ impl Codec {
             Response::Pong { version, .. } => version.as_deref().or(self.software_version),
             _ => None,
         };
+        let responder = response
+            .responder()
+            .map(rosters::write_responder)
+            .transpose()?;
         body.finish_with(&[
             peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record)),
             version.map(|version| (EXTENSION_SOFTWARE_VERSION, version.as_bytes())),
+            (responder.as_deref()).map(|responder| (EXTENSION_CLUSTER, responder)),
         ])
     }
 
@@ -357,8 +382,17 @@ impl Codec {
         if let Response::Pong { stores, .. } | Response::Nodes { stores, .. } = &mut response {
             *stores = header.flags & FLAG_STORES_NOTHING == 0;
         }
-        let [extension, software] =
-            body.finish_with([EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION])?;
+        let [extension, software, cluster] = body.finish_with([
+            EXTENSION_PEER_RECORD,
+            EXTENSION_SOFTWARE_VERSION,
+            EXTENSION_CLUSTER,
+        ])?;
+        if let Response::Values { responder, .. }
+        | Response::Stored { responder, .. }
+        | Response::Compared { responder, .. } = &mut response
+        {
+            *responder = cluster.map(rosters::read_responder).transpose()?;
+        }
         if let Response::Values { coverage, .. } = &mut response
             && *coverage != Coverage::WrongClock
         {

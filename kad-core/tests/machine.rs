@@ -46,7 +46,7 @@ fn every_kind_of_message_is_generated() {
     for seed in 0..1_000 {
         run_and_record(&bytes(seed), &mut kinds);
     }
-    assert_eq!((kinds.requests.len(), kinds.responses.len()), (10, 9));
+    assert_eq!((kinds.requests.len(), kinds.responses.len()), (11, 10));
     // The machine sends an OFFER only after a complete lookup, so this shows that the runs get that
     // far.
     let offer = Request::Offer {
@@ -465,6 +465,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
                             found: vec![Found::Record(record.clone())],
                             next: None,
                             closer: Vec::new(),
+                            responder: None,
                         },
                     };
                     Input::Response {

@@ -218,6 +218,7 @@ fn a_deserialized_message_is_verified_and_bounded() {
             to_string(&Request::Store {
                 entries,
                 is_passed_on: false,
+                deployment: None,
             })
             .unwrap(),
         );

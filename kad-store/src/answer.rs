@@ -137,6 +137,11 @@ fn execute_as(
             store.stop_republishing(&slot, true)?;
             StoreReply::LeaseEnded
         }
+        StoreOp::LoadRoster => return store.load_roster(rules.network),
+        StoreOp::SaveRoster { state } => {
+            store.save_roster(rules.network, &state)?;
+            StoreReply::RosterSaved
+        }
         StoreOp::Space { source } => return Ok(StoreReply::Space(store.space(source))),
         StoreOp::Expire { now, limit } => {
             store.check_damage()?;
@@ -222,6 +227,8 @@ pub fn read(
         | StoreOp::Check { .. }
         | StoreOp::EndLease { .. }
         | StoreOp::Space { .. }
+        | StoreOp::LoadRoster
+        | StoreOp::SaveRoster { .. }
         | StoreOp::Expire { .. } => Ok(StoreReply::Failed),
     }
 }

@@ -98,6 +98,12 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
+    /// Whether the database outlasts the process. If not, its node becomes a voter only in a cluster whose
+    /// voters are not durable either. Must not block. The default is true.
+    fn is_durable(&self) -> bool {
+        true
+    }
+
     /// Returns the keys of [`Table::Bodies`] whose values the backend has found missing, and forgets
     /// them. The store calls it whenever it has read all entries, and [checks](crate::Store::check_damage)
     /// those records. Must not block. The default is none.
@@ -226,6 +232,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
 
     fn is_exclusive(&self) -> bool {
         (**self).is_exclusive()
+    }
+
+    fn is_durable(&self) -> bool {
+        (**self).is_durable()
     }
 
     fn take_lost_bodies(&self) -> Vec<Bytes> {

@@ -289,6 +289,10 @@ impl Backend for Deadlines {
         self.backend.is_exclusive()
     }
 
+    fn is_durable(&self) -> bool {
+        self.backend.is_durable()
+    }
+
     fn take_lost_bodies(&self) -> Vec<Bytes> {
         self.backend.take_lost_bodies()
     }

@@ -72,6 +72,10 @@ impl Backend for MemoryBackend {
         false
     }
 
+    fn is_durable(&self) -> bool {
+        false
+    }
+
     fn commit(&self, commit: Commit<'_>) -> Result<(), StoreError> {
         let mut database = self.0.write();
         if database.version != commit.expected {

@@ -22,6 +22,7 @@ mod mend;
 mod prefetch;
 mod recovery;
 mod retention;
+mod roster;
 mod scrub;
 mod totals;
 

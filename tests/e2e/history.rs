@@ -10,4 +10,5 @@ mod correct_stores;
 mod durability;
 mod faulty_stores;
 mod network;
+mod roster;
 mod ttls;

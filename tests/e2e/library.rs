@@ -34,6 +34,7 @@ mod readiness;
 mod record_types;
 mod refusals;
 mod remote_store;
+mod roster;
 mod round_trips;
 mod signed;
 mod simulation;

@@ -1,6 +1,7 @@
 //! Settings, content and waits that the tests of the library share.
 
 pub(crate) mod apps;
+pub(crate) mod machines;
 pub(crate) mod members;
 
 use std::collections::BTreeMap;

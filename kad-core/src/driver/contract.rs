@@ -208,10 +208,13 @@ impl<A: Address> Checked<A> {
             "operations of the store"
         );
 
-        // Every unanswered request must be waiting for the store or, in the case of an OFFER, for a
-        // query.
+        // Every unanswered request must be waiting for the store, for the saved state of the cluster or,
+        // in the case of an OFFER, for a query.
         assert!(
-            self.unanswered.len() <= self.pending_store_ops.len() + stats.queries,
+            self.unanswered.len()
+                <= self.pending_store_ops.len()
+                    + stats.queries
+                    + self.machine.requests_of_cluster(),
             "a request was lost"
         );
         assert_eq!(
@@ -221,8 +224,8 @@ impl<A: Address> Checked<A> {
         );
 
         // The bound allows for the application's queries with one read repair each, republishing,
-        // one bucket refresh, one repair and 64 OFFERs.
-        let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 2 + 64;
+        // one bucket refresh, one repair, one copy and 64 OFFERs.
+        let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 3 + 64;
         assert!(
             stats.queries <= most + self.machine.queries_of_batches(),
             "{} queries",
@@ -270,6 +273,9 @@ impl<A: Address> Checked<A> {
             | Input::RecordsMissed
             | Input::SetLeaving { .. }
             | Input::Forget { .. }
+            | Input::Rejoin
+            | Input::RefreshRoster
+            | Input::Recover
             | Input::Exclude { .. }
             | Input::AddressVerified { .. }
             | Input::Progress { .. } => {}
@@ -353,6 +359,8 @@ fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
         | (StoreOp::Get { .. }, StoreReply::Found { .. })
         | (StoreOp::Check { .. }, StoreReply::Checked(_))
         | (StoreOp::EndLease { .. }, StoreReply::LeaseEnded)
+        | (StoreOp::LoadRoster, StoreReply::Roster { .. })
+        | (StoreOp::SaveRoster { .. }, StoreReply::RosterSaved)
         | (StoreOp::Space { .. }, StoreReply::Space(_))
         | (StoreOp::List { .. }, StoreReply::Listed(_))
         | (StoreOp::Due(_), StoreReply::Due(_))

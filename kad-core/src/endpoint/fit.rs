@@ -58,7 +58,7 @@ fn remove_some<A>(response: &mut Response<A>, target: Option<Key>, excess: usize
             *next = Some(subkey_of(found.last()?)?);
         }
         Response::Fetched { records } if records.len() > 1 => drop(records.pop()),
-        Response::Compared { differences } => {
+        Response::Compared { differences, .. } => {
             let lists = differences
                 .iter_mut()
                 .filter_map(|difference| match difference {

@@ -62,11 +62,13 @@ impl<A> Pages<A> {
             Request::Store {
                 entries,
                 is_passed_on,
+                ..
             } => split(
                 &entries,
                 |entries| Request::Store {
                     entries,
                     is_passed_on,
+                    deployment: None,
                 },
                 config,
                 now,
@@ -134,8 +136,10 @@ impl<A> Pages<A> {
                 verdicts.extend(more);
             }
             (
-                Some(Response::Compared { differences }),
-                Response::Compared { differences: more },
+                Some(Response::Compared { differences, .. }),
+                Response::Compared {
+                    differences: more, ..
+                },
             ) => {
                 differences.extend(more);
             }
@@ -273,6 +277,7 @@ mod tests {
             Request::Store {
                 entries,
                 is_passed_on: false,
+                deployment: None,
             },
             &config,
             NOW,
@@ -284,6 +289,7 @@ mod tests {
                 })
                 .collect(),
             closer: Vec::new(),
+            responder: None,
         };
         let mut in_flight = Vec::new();
         let whole = loop {
@@ -311,6 +317,7 @@ mod tests {
             found: vec![Found::Record(record)],
             next: None,
             closer: closer.clone(),
+            responder: None,
         };
         let mut first = whole.clone();
         super::super::fit::shorten(&mut first, Some(read.key), &config, NOW);
@@ -352,6 +359,7 @@ mod tests {
                         found,
                         next,
                         closer,
+                        responder: None,
                     },
                 )
                 .is_some()

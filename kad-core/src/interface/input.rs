@@ -113,12 +113,28 @@ pub enum Input<A> {
         /// Whether the node is leaving.
         is_leaving: bool,
     },
-    /// Stops counting one of the [storing nodes](crate::Kademlia::storing_nodes) until it
-    /// answers again. Unknown ids are ignored.
+    /// A node is gone for good: it stops counting as one of the
+    /// [storing nodes](crate::Kademlia::storing_nodes) until it answers again. Unknown ids are ignored.
+    ///
+    /// A cluster removes the machine by a change of its roster, so pass the id to the other voters too
+    /// ([`Command::Forget`]). With its own id, this node leaves its cluster: it votes until the other
+    /// voters have its records, and is no machine from then on, also after a restart.
     Forget {
         /// The id of the node.
         id: NodeId,
     },
+    /// Lets a node that has left its cluster, or is leaving it, be a machine again.
+    Rejoin,
+    /// Asks all machines of the cluster for their state; see
+    /// [`Kademlia::awaits_roster`](crate::Kademlia::awaits_roster).
+    RefreshRoster,
+    /// Continues a cluster whose majority is lost for good. This node and the voters that answer become
+    /// the only voters, in a roster that outranks all earlier rosters. Writes that none of them has are
+    /// lost. Without a roster, this node founds a cluster with the storing peers that answer.
+    ///
+    /// If the other voters still run, they accept writes until they learn of the new roster. The input
+    /// is ignored unless this node [can be a voter](crate::cluster::RosterStatus::is_candidate).
+    Recover,
     /// This node no longer admits a peer [fully](crate::Access::Full). The peer leaves the routing
     /// table, and a repair replaces its replicas 10 s later. The driver keeps it out: requests to it
     /// fail with [`Failure::Excluded`], and its own requests are dropped or count as requests of a
@@ -420,6 +436,18 @@ pub enum StoreReply {
         /// Whether there are more.
         more: bool,
     },
+    /// To [`StoreOp::LoadRoster`](crate::StoreOp::LoadRoster).
+    Roster {
+        /// The state of the latest [`StoreOp::SaveRoster`](crate::StoreOp::SaveRoster) in this network.
+        state: Option<Bytes>,
+        /// Whether the store has any record.
+        has_records: bool,
+        /// Whether the store outlasts the process. If not, the node becomes a voter only in a cluster
+        /// whose voters have no durable store either.
+        is_durable: bool,
+    },
+    /// To [`StoreOp::SaveRoster`](crate::StoreOp::SaveRoster): the state is durable.
+    RosterSaved,
     /// To [`StoreOp::Check`](crate::StoreOp::Check).
     Checked(Approval),
     /// To [`StoreOp::EndLease`](crate::StoreOp::EndLease): the change is durable.

@@ -327,6 +327,9 @@ pub enum QueryError {
     Damaged,
     /// The node was still joining at the deadline of the operation.
     StillJoining,
+    /// The node is set up for a cluster, but has no roster: its founding waits for further nodes, or its
+    /// peers are not set up for a cluster.
+    NoRoster,
     /// The clock of this node disagrees with the clocks of its peers, by so much that they would
     /// judge the dates of the record differently.
     WrongClock,
@@ -345,6 +348,7 @@ impl core::fmt::Display for QueryError {
             Self::QuorumNotMet(shortfall) => return shortfall.fmt(f),
             Self::Undecided => "this node cannot validate the record yet",
             Self::Damaged => "the record is damaged on disk, and no intact replica was found",
+            Self::NoRoster => "this node has neither founded nor joined a cluster",
             Self::StillJoining => "this node is still joining its network",
             Self::WrongClock => "this node's clock disagrees with the clocks of its peers",
             Self::Incomplete => "not all records could be compared",

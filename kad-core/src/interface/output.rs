@@ -168,6 +168,14 @@ pub enum StoreOp {
         /// Most records to remove.
         limit: usize,
     },
+    /// Reads the state of this node in its [cluster](crate::cluster), once after the start.
+    LoadRoster,
+    /// Replaces that state. It belongs in the store of the records, so that both are lost or restored
+    /// together.
+    SaveRoster {
+        /// The state, which only the state machine reads.
+        state: bytes::Bytes,
+    },
 }
 
 impl StoreOp {
@@ -286,6 +294,13 @@ pub enum Event<A> {
     /// A node was added to the [storing nodes](crate::Kademlia::storing_nodes) or removed, or
     /// has a new address.
     StoringNodesChanged,
+    /// This node has another [roster](crate::Kademlia::roster).
+    RosterChanged,
+    /// Peers have seen a later state of this node's store, so the store was restored from a backup. The
+    /// node copies the records of its cluster again before it votes.
+    StoreRestored,
+    /// A peer belongs to another cluster. The two nodes exchange no records.
+    OtherCluster(Contact<A>),
     /// Another node answers at the remembered address of this contact. The driver should find out
     /// its id, and ping it if that id is known or the address belongs to a bootstrap node. Any other
     /// node may belong to another deployment, which a PING would merge with this one.

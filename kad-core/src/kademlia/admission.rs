@@ -35,6 +35,7 @@ use crate::limits::source::Source;
 use crate::protocol::message::{
     MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry,
 };
+use crate::protocol::stamp::DeploymentId;
 use crate::protocol::summary::{Fingerprint, MAX_COMPARED, Segment, is_shared_set};
 use crate::query::Task;
 use crate::record::{ReplicaClass, Slot};
@@ -69,6 +70,10 @@ impl<A: Address> Kademlia<A> {
             // makes the peer remove this node from its routing table.
             _ if self.client_mode => Some(Rejection::ClientMode),
             Request::Ping | Request::FindNode { .. } | Request::Call(_) => None,
+            Request::Roster(_) => self.cluster.is_none().then_some(Rejection::Unsupported),
+            Request::Store { deployment, .. } if self.is_other_cluster(*deployment) => {
+                Some(Rejection::OtherCluster)
+            }
             _ if self.is_store_busy(from) => Some(Rejection::Busy),
             Request::FindValue(_) => None,
             Request::Store { entries, .. } => {
@@ -102,6 +107,14 @@ impl<A: Address> Kademlia<A> {
                 malformed_unless((1..=MAX_RECORDS).contains(&marks.len()))
             }
         }
+    }
+
+    fn is_other_cluster(&self, deployment: Option<DeploymentId>) -> bool {
+        let own = self
+            .cluster
+            .as_ref()
+            .and_then(|cluster| cluster.deployment());
+        own.zip(deployment).is_some_and(|(own, other)| own != other)
     }
 
     /// Whether too many operations wait for the store. In an open network, each subnet has a quota
@@ -228,7 +241,7 @@ impl<A: Address> Kademlia<A> {
     fn admit_key(&mut self, key: Key, size: Option<NetworkSize>) -> Result<(), Verdict> {
         if !self.takes_records() {
             Err(Verdict::StoresNothing)
-        } else if size.is_some_and(|size| self.is_far_from(key, size)) {
+        } else if self.cluster.is_none() && size.is_some_and(|size| self.is_far_from(key, size)) {
             Err(Verdict::NotNear)
         } else {
             Ok(())
@@ -393,7 +406,11 @@ impl<A: Address> Kademlia<A> {
         }
 
         let closer = target.map_or_else(Vec::new, |target| self.closer(target, from));
-        Response::Stored { verdicts, closer }
+        Response::Stored {
+            verdicts,
+            closer,
+            responder: self.responder(),
+        }
     }
 }
 

@@ -66,11 +66,19 @@ impl CatchUp {
 impl<A: Address> Kademlia<A> {
     /// Whether this node has fetched the records that it should hold, since it last missed writes:
     /// before its start, without a [majority](Self::has_majority), or in client mode. True for a node that stores nothing, or has no storing contact.
+    /// A node of a cluster also has to be [settled](crate::cluster::RosterStatus::is_settled).
     ///
     /// Records that it refuses do not count, except in a trusted network if its clock disagrees with its
     /// peers, or if they do not fit and fewer than two peers have space.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
+        if self
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| !cluster.is_settled())
+        {
+            return false;
+        }
         if self.holder_id().is_none() || !self.has_storing_contact() {
             return true;
         }

@@ -54,9 +54,11 @@ impl<A: Address> Kademlia<A> {
         // Lookups skip a contact that has failed, until it answers again.
         let known = self.table.get(from.id);
         let has_failed = known.is_some_and(|entry| entry.contact == from && entry.failures > 0);
+        // Two nodes that keep each other out of their tables would ping each other forever.
+        let is_foreign = (self.cluster.as_ref()).is_some_and(|cluster| cluster.is_foreign(from.id));
         if client_mode {
             self.on_client_request(from);
-        } else if has_failed || self.table.would_accept(from) {
+        } else if has_failed || !is_foreign && self.table.would_accept(from) {
             self.requests.set_client_mode(from.id, false);
             self.probe(from.clone());
         }
@@ -69,6 +71,7 @@ impl<A: Address> Kademlia<A> {
         self.requests.set_client_mode(from.id, true);
         if self.is_in_table(from) || self.table.get(from.id).is_none() {
             self.on_peer_stopped(from.id);
+            self.with_cluster(|cluster| cluster.on_silence(from, false));
             // An id without a contact may be waiting as a replacement.
             self.remove_contact(from.id);
         }
@@ -94,8 +97,14 @@ impl<A: Address> Kademlia<A> {
         &mut self,
         contact: &Contact<A>,
         rtt: Option<Duration>,
-        stores: Option<bool>,
+        mut stores: Option<bool>,
     ) {
+        if let Some(cluster) = &self.cluster {
+            if cluster.is_foreign(contact.id) {
+                return;
+            }
+            stores = cluster.is_voter(contact.id).or(stores);
+        }
         self.liveness.mark_alive(contact, self.now.monotonic);
 
         // A response after a long run of failures suggests that this node was offline, not its
@@ -126,7 +135,6 @@ impl<A: Address> Kademlia<A> {
         match inserted {
             InsertResult::Updated if had_stored == Some(false) && stores == Some(true) => {
                 self.membership.on_present(contact.id);
-                self.ask_new_contact_for_count(contact.clone());
             }
             InsertResult::Added => {
                 self.stats.isolated &= !was_empty;
@@ -212,11 +220,17 @@ impl<A: Address> Kademlia<A> {
 
     /// This node no longer admits a peer fully.
     pub(super) fn exclude(&mut self, id: NodeId) {
-        // A cluster keeps pinging its excluded nodes, and these failures need no further repair.
-        let still_counts = self.config.policy().counts_absent_nodes;
+        // A cluster keeps asking its excluded nodes, and these failures need no further repair.
+        let still_counts = self.config.policy().has_roster;
         let is_repeated = still_counts && self.table.get(id).is_none();
         if !is_repeated && self.may_share_records_with(id) {
             self.repair_after_exclusion();
+        }
+
+        if let Some(entry) = self.table.get(id)
+            && let Some(cluster) = &mut self.cluster
+        {
+            cluster.on_silence(entry.contact, false);
         }
 
         // A response in flight must not add the peer again.
@@ -285,8 +299,8 @@ impl<A: Address> Kademlia<A> {
             // The node has started, or has been without peers to republish to.
             self.scan_for_short_leases();
         }
-        self.emit(Event::ContactAdded(contact.clone()));
-        self.ask_new_contact_for_count(contact);
+        self.with_cluster(|cluster| cluster.on_contact_added(&contact));
+        self.emit(Event::ContactAdded(contact));
         self.repair_after_arrival();
     }
 

@@ -45,11 +45,18 @@ impl<A: Address> Kademlia<A> {
 
     /// A lookup for a write of the application.
     pub(super) fn write_lookup(&mut self, target: Key, results: usize) -> Lookup<A> {
-        let config = LookupConfig {
+        self.lookup_with(
+            target,
+            self.write_config(results),
+            self.late_storing_nodes(),
+        )
+    }
+
+    pub(super) fn write_config(&self, results: usize) -> LookupConfig {
+        LookupConfig {
             reach: holders::reach(self.config.k),
             ..self.lookup_config(results, WRITE_PARALLELISM.min(self.config.alpha))
-        };
-        self.lookup_with(target, config, self.late_storing_nodes())
+        }
     }
 
     /// A lookup with as few requests as possible.
@@ -114,6 +121,22 @@ impl<A: Address> Kademlia<A> {
     /// A lookup that starts from `seeds` and then from the closest contacts of the table. It counts
     /// as a refresh of the target's bucket.
     pub(super) fn lookup_with(
+        &mut self,
+        target: Key,
+        config: LookupConfig,
+        seeds: Vec<Seed<A>>,
+    ) -> Lookup<A> {
+        if let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.has_roster())
+            && config.wants_holders
+        {
+            let voters = cluster.electorate(false).ids();
+            return self.lookup_among(target, config, voters, !seeds.is_empty());
+        }
+        self.lookup_of_any_node(target, config, seeds)
+    }
+
+    /// Like [`lookup_with`](Self::lookup_with), but not limited to the voters of a cluster.
+    pub(super) fn lookup_of_any_node(
         &mut self,
         target: Key,
         config: LookupConfig,
@@ -197,6 +220,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn remember_holders(&mut self, handle: Handle) {
         if let Some(query) = self.queries.get(handle)
             && let Some(lookup) = query.lookup_of_holders()
+            && self.cluster.is_none()
             && !self.is_each_node_a_holder()
         {
             self.recent_holders

@@ -71,6 +71,7 @@ impl<A: Address> Kademlia<A> {
         if was_client == client_mode {
             return;
         }
+        self.with_cluster(|cluster| cluster.set_mode(client_mode));
         self.catch_up.fall_behind();
         if self.table.is_empty() {
             return;

@@ -21,6 +21,7 @@ use crate::operation::{
     Action, Context, Draft, Get, Put, PutError, PutOptions, Reply, Search, Step, VersionCache,
     Writer,
 };
+use crate::query::QuorumCommand;
 use crate::record::Slot;
 use crate::{Address, Config, Duration, Event, Instant, Kind, QueryError, QueryId, Read};
 
@@ -204,6 +205,7 @@ impl<A: Address> Kademlia<A> {
         };
 
         if !has_joined {
+            self.join.has_waiting_operations = true;
             let earliest = self.now.monotonic.after(Duration::ZERO);
             let deadline = (operation.started + QUERY_TIMEOUT).max(earliest);
             return self.timers.set(Timer::Operation(id), deadline);
@@ -219,6 +221,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Begins the operations that have waited for the join.
     pub(super) fn begin_waiting_operations(&mut self) {
+        self.join.has_waiting_operations = false;
         let ids: Vec<QueryId> = self.operations.running.keys().copied().collect();
         for id in ids {
             self.try_begin(id);
@@ -331,8 +334,8 @@ impl<A: Address> Kademlia<A> {
 
     pub(super) fn perform(&mut self, id: QueryId, action: Action) {
         match action {
-            Action::Find(search) => self.start_read(id, search),
-            Action::Send(write) => self.start_write(id, write),
+            Action::Find(search) => self.start_quorum_query(id, QuorumCommand::Read(search)),
+            Action::Send(write) => self.start_quorum_query(id, QuorumCommand::Write(write)),
             Action::Store(op) => self.ask_store(Purpose::Operation(id), op),
             Action::ReadClocks => {
                 if let Some(operation) = self.operations.running.get_mut(&id) {

@@ -68,9 +68,8 @@ impl<A: Address> Kademlia<A> {
         }
         config.network_kind = kind;
 
-        if !kind.policy().lists_storing_nodes {
-            self.storing_nodes = StoringNodes::new(Vec::new());
-        }
+        self.storing_nodes = StoringNodes::new(Vec::new());
+        self.reset_cluster();
         self.other_kinds = None;
         self.replication
             .set_policy(kind.policy(), self.now.monotonic);

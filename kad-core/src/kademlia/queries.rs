@@ -12,6 +12,7 @@ use super::repair::REPAIR_TIMEOUT;
 use super::store::Purpose;
 use super::timers::Timer;
 use crate::config::{MAX_SEEDS, QUERY_TIMEOUT};
+use crate::id::prefix::Prefix;
 use crate::interface::input::MAX_BULK;
 use crate::interface::outcome::{Finished, QueryStats};
 use crate::interface::output::Origin;
@@ -21,7 +22,8 @@ use crate::protocol::call::Call;
 use crate::protocol::message::{FindValue, Request, Want};
 use crate::query::requests::{OFFER_TIMEOUT, RequestEnd, RequestState};
 use crate::query::{
-    Bootstrap, CallTask, FindNode, FindValueTask, Query, ReadPolicy, SingleRequest, Task,
+    Bootstrap, CallTask, FindNode, FindValueTask, Query, QuorumCommand, ReadPolicy, SingleRequest,
+    Task,
 };
 use crate::quorum::WriteGoal;
 use crate::replication::replicas::Payload;
@@ -33,7 +35,8 @@ use crate::routing::maintenance::first_sparse_bucket;
 use crate::slab::Handle;
 use crate::task::{QueryAction, record_query};
 use crate::{
-    Address, Command, Contact, Duration, Event, Key, QueryError, QueryId, Read, StoreOp, Subkey,
+    Address, Command, Contact, Duration, Event, Key, Kind, QueryError, QueryId, Read, StoreOp,
+    Subkey,
 };
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
@@ -86,7 +89,11 @@ impl<A: Address> Kademlia<A> {
                 let task = FindNode::with_peer_record(id.to_key());
                 (
                     Task::FindNode(task),
-                    Some(self.lookup(id.to_key(), k, alpha)),
+                    Some(self.lookup_of_any_node(
+                        id.to_key(),
+                        self.lookup_config(k, alpha),
+                        Vec::new(),
+                    )),
                 )
             }
             Command::Query {
@@ -137,16 +144,16 @@ impl<A: Address> Kademlia<A> {
                 republish,
                 wait,
             } => {
-                return self.start_write(
+                return self.start_quorum_query(
                     id,
-                    Write {
+                    QuorumCommand::Write(Write {
                         record,
                         expected,
                         republish,
                         goal: WriteGoal::new(wait),
                         quorum: wait.replicas(),
                         client: None,
-                    },
+                    }),
                 );
             }
             Command::StoreMany { records, republish } => {
@@ -214,17 +221,32 @@ impl<A: Address> Kademlia<A> {
         Task::Single(SingleRequest::new(self.local_id(), contact, request))
     }
 
-    pub(super) fn start_write(&mut self, id: QueryId, write: Write) {
+    pub(super) fn plan_write(&mut self, write: Write) -> (Task<A>, Lookup<A>) {
         let key = write.record.key();
+        let kind = write.record.kind();
         let replicas = self.config.replicas(write.record.replicas());
-        let mut lookup = self.write_lookup(key, replicas);
-        if replicas == self.config.k {
-            self.start_at_known_holders(&mut lookup);
-        }
+        let mut policy = self.placement_policy(usize::MAX, OFFER_THRESHOLD);
 
-        let policy = self.placement_policy(usize::MAX, OFFER_THRESHOLD);
-        let task = StoreTask::for_application(write, self.voters(key), &policy);
-        self.start(Some(id), Task::Store(task), Some(lookup));
+        let lookup = match self.named_holders(key, kind, false) {
+            Some(voters) if kind == Kind::Immutable => {
+                self.lookup_among(key, self.write_config(replicas), voters, true)
+            }
+            Some(holders) => {
+                policy.holder_id.take_if(|id| !holders.contains(id));
+                self.lookup_of_all(key, holders, true)
+            }
+            None => {
+                let mut lookup = self.write_lookup(key, replicas);
+                if replicas == self.config.k {
+                    self.start_at_known_holders(&mut lookup);
+                }
+                lookup
+            }
+        };
+
+        let voters = self.voters(&lookup, false);
+        let task = StoreTask::for_application(write, voters, &policy);
+        (Task::Store(task), lookup)
     }
 
     pub(super) fn start_bulk_write(
@@ -233,17 +255,32 @@ impl<A: Address> Kademlia<A> {
         payloads: impl Iterator<Item = Payload>,
         write: BulkWrite,
     ) {
-        let mut payloads = payloads.take(MAX_BULK).peekable();
-        let policy = self.placement_policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
-        let first = payloads.peek().map_or_else(Key::default, Payload::key);
-        let (region, lookup) = self.bulk_lookup(first);
-
-        let mut task = Publish::for_application(region, payloads, write, policy);
-        task.voters = self.voters(lookup.target());
-        self.start(Some(id), Task::Publish(task), Some(lookup));
+        let payloads = payloads.take(MAX_BULK).collect();
+        self.start_quorum_query(id, QuorumCommand::BulkWrite(payloads, write));
     }
 
-    pub(super) fn start_read(&mut self, id: QueryId, search: Search) {
+    pub(super) fn plan_bulk_write(
+        &mut self,
+        payloads: Vec<Payload>,
+        write: BulkWrite,
+    ) -> (Task<A>, Lookup<A>) {
+        let policy = self.placement_policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
+        let first = payloads.first().map_or_else(Key::default, Payload::key);
+        let (region, lookup) = match &self.cluster {
+            Some(cluster) => {
+                let slots = payloads.iter().map(Payload::slot);
+                let holders = cluster.electorate(false).holders_of_all(slots);
+                (Prefix::ALL, self.lookup_of_all(first, holders, true))
+            }
+            None => self.bulk_lookup(first),
+        };
+
+        let mut task = Publish::for_application(region, payloads.into_iter(), write, policy);
+        task.set_voters(self.voters(&lookup, false));
+        (Task::Publish(task), lookup)
+    }
+
+    pub(super) fn plan_read(&mut self, id: QueryId, search: Search) -> (Task<A>, Lookup<A>) {
         let Search {
             key,
             kind,
@@ -271,26 +308,40 @@ impl<A: Address> Kademlia<A> {
             Read::Quorum | Read::AtLeast(_) | Read::All | Read::Providers(_) => {}
         }
 
-        let task = self.read_task(request, read, Some(id), quorum);
-        let mut lookup = self.lookup_with(key, config, Vec::new());
-        if read != Read::Large {
+        // One replica of an immutable value is enough, so its read need not wait for a roster.
+        let holders = self.named_holders(key, kind, true);
+        let mut lookup =
+            match holders.filter(|holders| !holders.is_empty() || kind != Kind::Immutable) {
+                Some(holders) => {
+                    if kind != Kind::Immutable {
+                        config.results = holders.len().max(1);
+                    }
+                    self.lookup_among(key, config, holders, false)
+                }
+                None => self.lookup_with(key, config, Vec::new()),
+            };
+        if read != Read::Large && self.cluster.is_none() {
             self.start_at_known_holders(&mut lookup);
         }
         if read == Read::First || read == Read::Quorum && quorum == Some(1) {
             lookup.ask_one_first();
         }
-        self.start(Some(id), task, Some(lookup));
+        (
+            self.read_task(&lookup, request, read, Some(id), quorum),
+            lookup,
+        )
     }
 
     pub(super) fn read_task(
         &mut self,
+        lookup: &Lookup<A>,
         request: FindValue,
         read: Read,
         operation: Option<QueryId>,
         quorum: Option<usize>,
     ) -> Task<A> {
         let k = self.config.k;
-        let defence = SybilDefence::new(request.key, k, self.density().for_sybil_defence());
+        let defence = SybilDefence::new(request.key, k, self.size_for_sybil_defence());
         let policy = ReadPolicy {
             operation,
             holder_id: self.holder_id(),
@@ -299,7 +350,7 @@ impl<A: Address> Kademlia<A> {
             k,
             network: self.config.policy(),
         };
-        let voters = self.voters(request.key);
+        let voters = self.voters(lookup, true);
         Task::FindValue(FindValueTask::new(request, read, defence, policy, voters))
     }
 
@@ -317,7 +368,10 @@ impl<A: Address> Kademlia<A> {
 
     /// Starts a query: of the application if it has an id, else of this node.
     pub(super) fn start(&mut self, id: Option<QueryId>, task: Task<A>, lookup: Option<Lookup<A>>) {
-        let mut query = Query::new(id, task, lookup, self.now.monotonic);
+        self.start_query(Query::new(id, task, lookup, self.now.monotonic));
+    }
+
+    pub(super) fn start_query(&mut self, mut query: Query<A>) {
         self.begin_upload(&mut query);
 
         let deadline = query.next_deadline(self.now.monotonic);
@@ -332,7 +386,7 @@ impl<A: Address> Kademlia<A> {
     /// requests in flight, and each iteration sends one, starts a lookup, or stops, so the work of
     /// one call is bounded.
     pub(super) fn advance(&mut self, handle: Handle) {
-        self.update_cluster_size(handle);
+        self.update_reported_size(handle);
         self.suspend_slow_subnets(handle);
         self.report_quorum(handle);
 
@@ -412,9 +466,9 @@ impl<A: Address> Kademlia<A> {
                 QueryAction::AddKnownNodes => self.add_known_nodes(handle),
                 QueryAction::Wait => return self.schedule_slow_subnet_check(handle),
                 // A query that lacks votes may still ask the subnets that it skipped as slow, or
-                // check whether its cluster has shrunk.
+                // wait until the voters of its cluster can vote.
                 QueryAction::Finish if self.resume_slow_subnets(handle) => {}
-                QueryAction::Finish if self.waits_for_recount(handle) => return,
+                QueryAction::Finish if self.pauses_before_restart(handle) => return,
                 QueryAction::Finish => return self.finish(handle),
             }
         }
@@ -474,6 +528,9 @@ impl<A: Address> Kademlia<A> {
 
     pub(super) fn on_query_timer(&mut self, handle: Handle) {
         let now = self.now.monotonic;
+        if self.restart_after_pause(handle) {
+            return;
+        }
         self.abandon_stragglers(handle);
         let Some(query) = self.queries.get_mut(handle) else {
             return;
@@ -592,7 +649,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Removes a query, releases its requests, and starts the work that follows from it.
-    fn remove_query(&mut self, handle: Handle) -> Option<Query<A>> {
+    pub(super) fn remove_query(&mut self, handle: Handle) -> Option<Query<A>> {
         #[cfg(feature = "tracing")]
         self.log_query_end(handle);
         let query = self.queries.remove(handle)?;
@@ -619,6 +676,7 @@ impl<A: Address> Kademlia<A> {
                 }
             }
             Task::AntiEntropy(task) if is_own => self.on_fetched(task),
+            Task::Copy(task) => self.on_copied(task),
             Task::Single(task) if is_own && task.is_ping() => self.on_clock_read(),
             Task::Single(_) if is_own => self.on_size_reported(),
             Task::Census(task) => self.on_census(task),

@@ -54,8 +54,11 @@ impl<A: Address> Kademlia<A> {
     /// Until its buckets are filled, a node overestimates its part of the key space, and would
     /// fetch records that belong on nodes it has not discovered yet.
     pub(super) fn repair(&mut self) {
-        self.replication.is_repair_requested =
-            self.is_joining() || self.queries.values().any(Query::is_repair);
+        self.replication.is_repair_requested = self.is_joining()
+            || self
+                .queries
+                .values()
+                .any(|query| query.is_repair() || query.is_copy());
         if self.replication.is_repair_requested {
             return;
         }
@@ -65,8 +68,17 @@ impl<A: Address> Kademlia<A> {
         self.replication.has_made_progress = false;
         self.check_storing_nodes();
 
+        // Without a roster, any peer may belong to another cluster. A machine that has left has handed
+        // its records over, and they may have been deleted since.
+        if let Some(cluster) = &self.cluster
+            && (!cluster.has_roster() || cluster.is_gone() && !self.is_leaving)
+        {
+            self.replication.has_fetched_all = cluster.has_roster();
+            return self.end_repair(None, true);
+        }
+
         // A node that stores nothing for its peers has nothing to fetch.
-        if self.holder_id().is_none() {
+        if self.holder_id().is_none() || self.is_leaving {
             self.replication.has_fetched_all = true;
             self.stats.left_to_fetch = 0;
             return self.restore();
@@ -202,7 +214,7 @@ impl<A: Address> Kademlia<A> {
             k: self.config.k,
             chunk_replicas: self.config.chunk_replicas,
             network: self.config.policy(),
-            holder_id: self.holder_id(),
+            holder_id: self.holder_id().filter(|_| !self.is_leaving),
             optional_classes: self.config.optional_classes.clone(),
             is_leaving: self.is_leaving,
             is_stopping: self.is_leaving && self.client_mode,
@@ -333,7 +345,7 @@ impl<A: Address> Kademlia<A> {
         let mut stats = self.stats;
         for query in self.queries.values() {
             match &query.task {
-                Task::AntiEntropy(task) if query.is_repair() => {
+                Task::AntiEntropy(task) | Task::Copy(task) if query.id.is_none() => {
                     stats.records_pulled += task.transferred();
                     stats.left_to_fetch = task.left_to_fetch();
                 }

@@ -21,6 +21,7 @@ use crate::replication::{
     MAX_REPUBLISH_BYTES, PlacementPolicy, Publish, REPUBLISH_OFFER_THRESHOLD, Republish,
     StoreReason, StoreTask, URGENT_TTL, max_due_time,
 };
+use crate::routing::density::NetworkSize;
 use crate::routing::holders;
 use crate::task::{NextRepublish, record_query};
 use crate::{Address, Duration, Event, Key, Read, Record, StoreOp, UnixTime};
@@ -62,6 +63,10 @@ impl<A: Address> Kademlia<A> {
         if !self.replication.more_due
             || self.replication.is_scanning
             || self.table.is_empty()
+            || self
+                .cluster
+                .as_ref()
+                .is_some_and(|cluster| !cluster.has_roster())
             || self.republish_capacity() == 0
         {
             return;
@@ -204,8 +209,8 @@ impl<A: Address> Kademlia<A> {
     fn refetch(&mut self, Slot { key, kind, .. }: Slot) {
         // A single holder may have the newer version, so ask each holder that is not late.
         let read = Read::AtLeast(u64::MAX);
-        let task = self.read_task(record_query(key, kind), read, None, None);
         let lookup = self.maintenance_lookup(key, self.config.k);
+        let task = self.read_task(&lookup, record_query(key, kind), read, None, None);
         self.start(None, task, Some(lookup));
     }
 
@@ -259,6 +264,12 @@ impl<A: Address> Kademlia<A> {
         (region, self.rng.key_in(near))
     }
 
+    /// The size of the network by which Sybil clusters are detected. A roster admits none.
+    pub(super) fn size_for_sybil_defence(&self) -> Option<NetworkSize> {
+        let size = self.density().for_sybil_defence();
+        size.filter(|_| self.cluster.is_none())
+    }
+
     pub(super) fn placement_policy(
         &self,
         bytes_in_flight: usize,
@@ -269,7 +280,7 @@ impl<A: Address> Kademlia<A> {
             chunk_replicas: self.config.chunk_replicas,
             network: self.config.policy(),
             holder_id: self.holder_id(),
-            network_size: self.density().for_sybil_defence(),
+            network_size: self.size_for_sybil_defence(),
             bytes_in_flight,
             offer_threshold,
         }

@@ -29,8 +29,17 @@ fn value_bytes<A>(response: &Response<A>) -> usize {
 
 impl<A: Address> Kademlia<A> {
     /// Sends a request and sets its timer. Without a query, it is a PING that checks whether a peer
-    /// is alive.
-    pub(super) fn send(&mut self, contact: Contact<A>, request: Request, query: Option<Handle>) {
+    /// is alive, or a request of the cluster.
+    pub(super) fn send(
+        &mut self,
+        contact: Contact<A>,
+        mut request: Request,
+        query: Option<Handle>,
+    ) {
+        if let (Request::Store { deployment, .. }, Some(cluster)) = (&mut request, &self.cluster) {
+            *deployment = cluster.deployment();
+        }
+
         let now = self.now.monotonic;
         let kind = RequestKind::of(&request);
         let known = self.table.get(contact.id);
@@ -51,7 +60,7 @@ impl<A: Address> Kademlia<A> {
                 .values()
                 .any(|request| request.contact == contact),
         };
-        if query.is_none() && !is_in_use() {
+        if query.is_none() && kind == RequestKind::Ping && !is_in_use() {
             // An unknown peer gets the longest timeout. It occupies no routing table entry while
             // this node waits, and after a timeout its next request would just trigger another
             // PING.
@@ -172,6 +181,7 @@ impl<A: Address> Kademlia<A> {
 
         self.stats.responses_received += 1;
         self.liveness.mark_alive(from, now);
+        let clock = self.check_with_cluster(request, &response)?;
 
         let has_records = match &response {
             Response::Values { found, .. } => !found.is_empty(),
@@ -228,6 +238,7 @@ impl<A: Address> Kademlia<A> {
                 (Rejection::Unsupported, RequestKind::Offer { entries, .. }) => Response::Stored {
                     verdicts: alloc::vec![Verdict::Wanted; entries],
                     closer: Vec::new(),
+                    responder: None,
                 },
                 // A peer that stores nothing is equivalent to a peer with an empty store.
                 (
@@ -238,8 +249,10 @@ impl<A: Address> Kademlia<A> {
                     },
                 ) => Response::Compared {
                     differences: alloc::vec![Difference::Listed(Vec::new()); parts],
+                    responder: None,
                 },
                 (Rejection::ClientMode, _) => return Err(RequestEnd::NotAServer),
+                (Rejection::OtherCluster, _) => return Err(RequestEnd::Excluded),
                 _ => return Err(RequestEnd::Refused),
             };
         }
@@ -255,6 +268,8 @@ impl<A: Address> Kademlia<A> {
         {
             // The peer read its clock half a round trip ago.
             self.on_pong(from, unix, now.before(rtt / 2), network_kind);
+        } else if let Some(unix) = clock {
+            self.on_pong(from, unix, now.before(rtt / 2), self.config.network_kind);
         }
 
         if let Response::Nodes { closer, .. } = &response
@@ -378,6 +393,7 @@ impl<A: Address> Kademlia<A> {
             self.timeouts.sample_smoothed(waited);
         }
 
+        self.report_failure(request, end);
         match end {
             RequestEnd::Unreachable | RequestEnd::TimedOut => {
                 self.peer_failed(&request.contact, request.referrers);

@@ -5,12 +5,14 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::store::{Deferred, Purpose};
+use crate::cluster::Cluster;
 use crate::limits::source::Source;
 use crate::protocol::call::CallAnswer;
 use crate::protocol::message::{
     Found, MAX_CLOSER, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response, Space,
     Want,
 };
+use crate::protocol::stamp::Responder;
 use crate::protocol::summary::Segment;
 use crate::routing::table::Entry;
 use crate::task::record_query;
@@ -58,6 +60,10 @@ impl<A: Address> Kademlia<A> {
                     },
                 );
             }
+            Request::Roster(message) => {
+                self.report_join(true);
+                return self.with_cluster(|cluster| cluster.on_request(from, reply_to, message));
+            }
             Request::Call(call) => {
                 let closer = call.key.map(|key| self.closer(key, &from));
                 let response = Response::Called {
@@ -97,19 +103,21 @@ impl<A: Address> Kademlia<A> {
                     next: None,
                     coverage: self.coverage(query.kind),
                     closer: Vec::new(),
+                    responder: self.responder(),
                 };
                 return self.respond(reply_to, response);
             }
             Request::FindValue(query) => (Deferred::FindValue(query), StoreOp::get(query)),
             Request::Space | Request::Forget { .. } => {
                 let source = Source::of(&from);
-                let count = self.count_to_report(&from, client_mode);
+                let count = self.count_to_report(&from);
                 let storing_nodes = u8::try_from(count).unwrap_or(u8::MAX);
                 (Deferred::Space { storing_nodes }, StoreOp::Space { source })
             }
             Request::Store {
                 entries,
                 is_passed_on,
+                ..
             } => {
                 return self.on_store_request(&from, reply_to, entries, is_passed_on);
             }
@@ -118,7 +126,11 @@ impl<A: Address> Kademlia<A> {
                 if let [(Segment::SHARED, fingerprint)] = parts[..] {
                     self.emit(Event::SharedSetSeen(from.id, fingerprint));
                 }
-                (Deferred::Compare, StoreOp::Compare { parts })
+                let responder = self
+                    .cluster
+                    .as_deref()
+                    .and_then(Cluster::responder_as_source);
+                (Deferred::Compare(responder), StoreOp::Compare { parts })
             }
             Request::Fetch { segment, mut marks } => {
                 marks.sort_unstable();
@@ -177,11 +189,15 @@ impl<A: Address> Kademlia<A> {
                     next,
                     coverage: self.coverage(query.kind).and(coverage),
                     closer,
+                    responder: self.responder(),
                 }
             }
             (Deferred::Store(pending), reply) => self.on_stored(from, pending, &reply),
-            (Deferred::Compare, StoreReply::Compared(differences)) => {
-                Response::Compared { differences }
+            (Deferred::Compare(responder), StoreReply::Compared(differences)) => {
+                Response::Compared {
+                    differences,
+                    responder,
+                }
             }
             (Deferred::Fetch, StoreReply::Fetched { records, .. }) => Response::Fetched { records },
             (Deferred::Space { storing_nodes }, StoreReply::Space(free)) => {
@@ -193,7 +209,7 @@ impl<A: Address> Kademlia<A> {
             // The store has failed, or its reply does not match the operation.
             (
                 Deferred::FindValue(_)
-                | Deferred::Compare
+                | Deferred::Compare(_)
                 | Deferred::Fetch
                 | Deferred::Space { .. },
                 _,
@@ -257,6 +273,12 @@ impl<A: Address> Kademlia<A> {
         let mut closer = Vec::with_capacity(length);
         closer.extend(listed.iter().flatten().map(|entry| entry.contact.clone()));
         closer
+    }
+
+    /// What a vote says about this node. A write takes it after its commit, so no copy under a later
+    /// roster can have missed a write that counts.
+    pub(super) fn responder(&self) -> Option<Responder> {
+        self.cluster.as_deref().and_then(Cluster::responder)
     }
 
     pub(super) fn respond(&mut self, reply_to: ReplyId, response: Response<A>) {

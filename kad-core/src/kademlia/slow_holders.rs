@@ -266,6 +266,7 @@ impl<A: Address> Kademlia<A> {
         let wanted = Response::Stored {
             verdicts: alloc::vec![Verdict::Wanted; entries],
             closer: Vec::new(),
+            responder: None,
         };
         let result = self.queries[query].on_response(&holder, wanted, |_| true);
         debug_assert!(result.is_ok(), "the verdicts match the OFFER");

@@ -250,6 +250,7 @@ fn command_span<A>(QueryId(id): QueryId, command: &Command<A>) -> Span {
 fn own_span<A: Address>(query: &Query<A>) -> Option<Span> {
     Some(match &query.task {
         Task::AntiEntropy(_) => debug_span!("repair", phase = %"fetch"),
+        Task::Copy(_) => debug_span!("repair", phase = %"copy"),
         Task::Census(_) => debug_span!("repair", phase = %"send"),
         Task::Publish(_) => debug_span!("republish"),
         Task::Store(task) if task.reason() == StoreReason::Republish => {

@@ -11,6 +11,7 @@ use crate::interface::output::Origin;
 use crate::limits::source::Source;
 use crate::operation::Reply;
 use crate::protocol::message::{FindValue, StoreEntry};
+use crate::protocol::stamp::Responder;
 use crate::record::{REDATED_VERSION, Slot};
 use crate::replication::EXPIRY_INTERVAL;
 use crate::slab::Handle;
@@ -58,6 +59,8 @@ pub(super) enum Purpose<A> {
     Redate,
     /// Writing the records that `Redate` has signed again.
     Redated,
+    /// Loading or saving the state of the cluster.
+    Cluster,
     /// Removing expired records.
     Expire,
 }
@@ -69,7 +72,8 @@ pub(super) enum Deferred {
     FindNode(Key),
     FindValue(FindValue),
     Store(PendingStore),
-    Compare,
+    /// A COMPARE, with the state of this node before the store is read.
+    Compare(Option<Responder>),
     Fetch,
     /// A SPACE or FORGET.
     Space {
@@ -142,6 +146,8 @@ impl<A: Address> Kademlia<A> {
         entries: Vec<StoreEntry>,
         origin: Origin,
     ) {
+        self.note_writes(entries.iter().flat_map(|entry| &entry.record));
+
         // Correcting a pair or a signed record requires the clocks of all nodes. An absent node may
         // have the right clock, and would bring back an old version if a lower version had replaced
         // the newest version here.
@@ -194,6 +200,7 @@ impl<A: Address> Kademlia<A> {
                 self.respond(reply_to, response);
             }
             Purpose::Operation(id) => self.operations.replies.push_back((id, Reply::Store(reply))),
+            Purpose::Cluster => self.with_cluster(|cluster| cluster.on_store_reply(reply)),
             Purpose::Scan => self.on_scanned(reply.into_due()),
             Purpose::Refetched => {
                 // The store brings a lease forward if its new version expires sooner.

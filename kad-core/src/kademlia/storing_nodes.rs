@@ -1,20 +1,16 @@
-//! Tracks how many nodes store records in a trusted network, which determines the size of a quorum.
+//! The storing nodes of a trusted network.
 //!
-//! The count has two sources. The first is this node's own list of storing nodes
-//! (`replication/storing_nodes.rs`), which responses add to and FORGET requests remove from. The
-//! second is the count that each peer *reports* in its response to SPACE. Reports reveal *unmet*
-//! nodes, which have been down ever since this node was set up.
-//!
-//! In a cluster, a listed node counts even while it is *absent*, that is, not answering. In a
-//! private network only answering nodes count. In an open network the list stays empty.
+//! In a cluster, they are the voters of the roster, and count even while they are *absent*, that is, not
+//! answering. In a private network, responses add to the list, FORGET requests remove from it, and only
+//! answering nodes count. A client there relies on the counts that its peers *report* in their responses
+//! to SPACE. In an open network the list stays empty.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
+use crate::cluster::Cluster;
 use crate::lookup::Seed;
 use crate::protocol::message::{Request, Response};
-use crate::query::Task;
-use crate::quorum::majority;
 use crate::quorum::membership::VANISHED_FOR;
 use crate::replication::storing_nodes::{StoringNode, StoringNodes};
 use crate::{Address, Contact, Duration, Event, NodeId, Verdict};
@@ -29,6 +25,7 @@ impl<A: Address> Kademlia<A> {
     #[must_use]
     pub fn with_storing_nodes(mut self, nodes: Vec<StoringNode<A>>) -> Self {
         if self.config.policy().lists_storing_nodes {
+            self.with_cluster(|cluster| cluster.set_earlier_nodes(&nodes));
             let share_addresses = self.storing_nodes.share_addresses;
             self.storing_nodes = StoringNodes::new(nodes);
             self.storing_nodes.share_addresses = share_addresses;
@@ -39,13 +36,14 @@ impl<A: Address> Kademlia<A> {
     /// Sets whether several nodes may have one address, as behind NATs. A storing node then still
     /// counts after another node has answered at its address. Default false.
     #[must_use]
-    pub const fn with_shared_addresses(mut self, are_shared: bool) -> Self {
+    pub fn with_shared_addresses(mut self, are_shared: bool) -> Self {
         self.storing_nodes.share_addresses = are_shared;
+        self.with_cluster(|cluster| cluster.shares_addresses = are_shared);
         self
     }
 
-    /// The other machines that count as storing nodes, whether they answer or not; empty in an open
-    /// network. Save them after each [`Event::StoringNodesChanged`], and from time to time.
+    /// The other machines that count as storing nodes, whether they answer or not: in a cluster, the
+    /// voters. Empty in an open network. Save them after each [`Event::StoringNodesChanged`], and from time to time.
     #[must_use]
     pub fn storing_nodes(&self) -> &[StoringNode<A>] {
         self.storing_nodes.all()
@@ -60,8 +58,8 @@ impl<A: Address> Kademlia<A> {
         self.absent_nodes().filter(move |_| matters)
     }
 
-    /// The number of [`unreachable_nodes`](Self::unreachable_nodes), plus the unreachable nodes
-    /// that this node has never met and knows of only from a peer's count.
+    /// The number of [`unreachable_nodes`](Self::unreachable_nodes), plus the voters whose addresses
+    /// this node does not know.
     #[must_use]
     pub fn count_unreachable_nodes(&self) -> usize {
         let present = self.count_present();
@@ -82,7 +80,10 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn is_answering(&self, id: NodeId) -> bool {
-        self.table.get(id).is_some_and(|entry| entry.failures == 0)
+        match self.table.get(id) {
+            Some(entry) => entry.failures == 0,
+            None => (self.cluster.as_ref()).is_some_and(|cluster| cluster.is_answering(id)),
+        }
     }
 
     fn count_answering(&self) -> usize {
@@ -91,47 +92,34 @@ impl<A: Address> Kademlia<A> {
             .count()
     }
 
-    /// The number of storing nodes that this node counts, itself and the absent machines of a
-    /// cluster included. A node counts at most
-    /// [`MAX_STORING_NODES`](crate::replication::MAX_STORING_NODES) other nodes.
+    /// The number of storing nodes that this node counts, itself included: the voters of a cluster, or
+    /// the nodes of a private network that answer.
     #[must_use]
     pub fn count_storing_nodes(&self) -> usize {
-        self.count_for_peers() + self.count_unmet()
-    }
-
-    /// The number of storing nodes that this node reports to peers. Unmet nodes are left out,
-    /// because two nodes would otherwise echo a stale count back to each other forever.
-    pub(super) fn count_for_peers(&self) -> usize {
-        if self.config.policy().forgets_absent_nodes() {
-            return self.count_present();
-        }
-        match self.count_of_peers() {
-            Some(count) if self.relies_on_peers() => count.max(self.count_answering()),
-            _ => self.storing_nodes().len() + usize::from(self.holder_id().is_some()),
+        match &self.cluster {
+            Some(cluster) => cluster.electorate(false).ids().len(),
+            None => self.count_present(),
         }
     }
 
     /// The number of storing nodes that count towards a quorum, or 0 if this node knows no more
     /// than its routing table shows.
     pub(super) fn count_for_quorums(&self) -> usize {
-        let own = if self.config.policy().counts_absent_nodes {
-            self.count_storing_nodes()
-        } else {
-            0
-        };
-        match self.held_count() {
-            Some(count) if self.relies_on_peers() => count.max(own),
-            _ => own,
+        if self.cluster.is_some() {
+            return self.count_storing_nodes();
         }
+        self.held_count()
+            .filter(|_| self.relies_on_peers())
+            .unwrap_or(0)
     }
 
     /// The number of storing nodes to put in a response to SPACE.
     ///
     /// The requester is left out, and adds itself if it stores records. A new node could not
     /// otherwise tell whether the count already includes it.
-    pub(super) fn count_to_report(&self, requester: &Contact<A>, is_client: bool) -> usize {
+    pub(super) fn count_to_report(&self, requester: &Contact<A>) -> usize {
         let is_private = self.config.policy().forgets_absent_nodes();
-        let count = self.count_for_peers();
+        let count = self.count_storing_nodes();
 
         // This node is alone, but may just be cut off from its peers. Report two nodes, so that its
         // clients do not mistake it for a quorum.
@@ -143,32 +131,9 @@ impl<A: Address> Kademlia<A> {
             return 2;
         }
 
-        match self.storing_nodes.entry_of(requester) {
-            Some(id) if !is_private || self.is_answering(id) => count.saturating_sub(1),
-            // A requester that stores nothing does not pass the count on, so it is safe to include
-            // the unmet nodes.
-            None if is_client || self.membership.is_released(requester.id) => {
-                self.count_storing_nodes()
-            }
-            _ => count,
-        }
-    }
-
-    /// The number of storing nodes that a peer counts but this node has never met, because they
-    /// have been down since this node was set up.
-    fn count_unmet(&self) -> usize {
-        if !self.may_have_unmet_nodes() {
-            return 0;
-        }
-        let others = self.storing_nodes.count_met(self.now.monotonic);
-        let met = others + usize::from(self.holder_id().is_some());
-        self.held_count().unwrap_or(0).saturating_sub(met)
-    }
-
-    /// Whether unmet nodes have to be added to this node's own list. That applies only to the
-    /// storing nodes of a cluster.
-    fn may_have_unmet_nodes(&self) -> bool {
-        self.config.policy().counts_absent_nodes && !self.relies_on_peers()
+        let entry = self.storing_nodes.entry_of(requester);
+        let is_counted = entry.is_some_and(|id| !is_private || self.is_answering(id));
+        count.saturating_sub(is_counted.into())
     }
 
     /// The greatest number of storing nodes that an answering peer has reported.
@@ -200,12 +165,16 @@ impl<A: Address> Kademlia<A> {
         if from.id == self.local_id() {
             return;
         }
+        if self.cluster.is_some() {
+            // A rejection, such as from a node in client mode, must not refresh the peer's entry.
+            if !matches!(response, Response::Rejected(_)) {
+                self.storing_nodes.touch(from.id, self.now);
+            }
+            return;
+        }
 
         if response.sender_stores() == Some(false) {
             self.table.set_stores(from.id, false);
-            if self.relies_on_peers() && self.storing_nodes.entry_of(from) == Some(from.id) {
-                return self.on_departed(from.id);
-            }
             return self.forget(from.id);
         }
 
@@ -214,12 +183,6 @@ impl<A: Address> Kademlia<A> {
             Response::Rejected(_) => return,
             Response::Stored { verdicts, .. } => verdicts.iter().any(Verdict::is_acknowledgement),
             Response::Space(_) | Response::Compared { .. } => true,
-            // A node that votes on a read must also count towards the size of the cluster.
-            // Otherwise its vote would stand in for the vote of an absent node.
-            Response::Values { .. } => {
-                self.config.policy().counts_absent_nodes
-                    && self.storing_nodes().len() < self.config.k
-            }
             _ => false,
         };
         if is_storing {
@@ -233,97 +196,13 @@ impl<A: Address> Kademlia<A> {
             self.emit(Event::StoringNodesChanged);
         }
 
-        if let Response::Space(space) = response
-            && !self.corrects_count(from, space.storing_nodes)
-        {
-            self.on_count_reported(from.id, space.storing_nodes);
-        }
-    }
-
-    /// Sends FORGET requests to a peer that counts more nodes than this node does, because the peer
-    /// may have missed some departures.
-    ///
-    /// Returns whether a FORGET to the peer is in flight. If so, the caller ignores `count`,
-    /// because a newer report will follow.
-    fn corrects_count(&mut self, peer: &Contact<A>, count: u8) -> bool {
-        let listed = self.storing_nodes().len();
-        if !self.config.policy().counts_absent_nodes
-            || listed >= self.config.k
-            || usize::from(count) <= listed
-        {
-            return false;
-        }
-
-        // A node that stores nothing may not notice that a departed node has returned, so it sends
-        // only recent departures. If it is also stopping, it no longer needs a count and sends
-        // none.
-        let now = self.now.monotonic;
-        let limit = if !self.relies_on_peers() {
-            usize::MAX
-        } else if self.is_leaving {
-            0
-        } else {
-            self.storing_nodes.count_removed(now)
-        };
-        let departures = self.storing_nodes.take_departures_for(peer.id, now);
-        for id in departures.into_iter().rev().take(limit) {
-            let task = self.single(peer.clone(), Request::Forget { id });
-            self.start(None, task, None);
-        }
-
-        self.own_requests()
-            .any(|(id, request)| id == peer.id && matches!(request, Request::Forget { .. }))
-    }
-
-    /// The in-flight standalone requests that this node started itself, rather than for the
-    /// application, each with its recipient.
-    pub(super) fn own_requests(&self) -> impl Iterator<Item = (NodeId, &Request)> {
-        self.queries.values().filter_map(|query| match &query.task {
-            Task::Single(task) if query.id.is_none() => {
-                let pending = self.requests.get(*query.requests.first()?)?;
-                Some((pending.contact.id, task.request()))
-            }
-            _ => None,
-        })
-    }
-
-    /// Records the number of storing nodes that `peer` has reported.
-    fn on_count_reported(&mut self, peer: NodeId, count: u8) {
-        let is_cluster = self.config.policy().counts_absent_nodes;
-        let relies_on_peers = self.relies_on_peers();
-        let held = self.held_count();
-        let previous = self.storing_nodes.greatest_report(|id| id == peer);
-
-        // A peer that first appears while all known nodes are absent may never have met them. A
-        // node that relies on reports ignores such a peer if it counts only a minority of the
-        // cluster.
-        let is_stranger = is_cluster && previous.is_none() && self.count_of_peers().is_none();
-        if relies_on_peers
-            && is_stranger
-            && held.is_some_and(|held| usize::from(count) < majority(held))
-        {
-            return;
-        }
-
-        // An absent peer cannot lower its own report when a node is removed, so the new report also
-        // lowers the reports of absent peers, as long as they do not exceed `limit`. In a cluster,
-        // that requires `peer` to have known of at least as many nodes before. A node that stores
-        // nothing is not notified of removals, so it also lets any peer lower a report that is no
-        // larger than its own list.
-        let limit = if !is_cluster {
-            Some(usize::MAX)
-        } else if relies_on_peers {
-            previous.max(Some(self.storing_nodes().len()))
-        } else {
-            previous
-        };
-        let absent = Vec::from_iter(self.absent_nodes().map(|node| node.contact.id));
-        self.storing_nodes.set_report(peer, count, |node| {
-            absent.contains(&node.contact.id) && Some(node.reported.into()) <= limit
-        });
-
-        if is_cluster && self.held_count() != held {
-            self.emit(Event::StoringNodesChanged);
+        if let Response::Space(space) = response {
+            // An absent peer cannot lower its own report when a node is removed.
+            let absent = Vec::from_iter(self.absent_nodes().map(|node| node.contact.id));
+            self.storing_nodes
+                .set_report(from.id, space.storing_nodes, |node| {
+                    absent.contains(&node.contact.id)
+                });
         }
     }
 
@@ -332,19 +211,23 @@ impl<A: Address> Kademlia<A> {
     /// The node is forgotten even if it seems to be answering, because this node may not have
     /// noticed the departure yet. If the node is in fact alive, the next repair adds it back.
     pub(super) fn on_forget_request(&mut self, from: NodeId, id: NodeId) {
+        if id == self.local_id() {
+            return;
+        }
         if id != from && self.is_answering(id) {
             self.repair_after_arrival();
         }
         self.on_departed(id);
     }
 
-    /// Forgets a node that has left or that the operator has removed. A cluster also remembers the
-    /// departure, to pass it on to peers that missed it.
+    /// Forgets a node that has left or that the operator has removed.
     pub(super) fn on_departed(&mut self, id: NodeId) {
-        if self.config.policy().counts_absent_nodes && id != self.local_id() {
-            self.storing_nodes.on_departed(id);
+        let is_local = id == self.local_id();
+        match &mut self.cluster {
+            Some(cluster) if is_local => cluster.set_left(true),
+            Some(cluster) => cluster.forget(id),
+            None => self.forget(id),
         }
-        self.forget(id);
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
@@ -354,16 +237,18 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Pings all storing nodes while fewer than k of them answer. In a private network, also
+    /// The heartbeat. A private network pings all storing nodes while fewer than k of them answer, and
     /// forgets the nodes that have been absent for a long time.
     ///
     /// The pings find nodes that would not make contact themselves: a node does not announce its
     /// return after a partition, and a reinstalled first node knows no peers.
     pub(super) fn check_storing_nodes(&mut self) {
+        if self.cluster.is_some() {
+            return self.with_cluster(Cluster::on_heartbeat);
+        }
+
         let last_seen = self.now.unix - VANISHED_FOR;
-        if self.config.policy().forgets_absent_nodes()
-            && self.storing_nodes.expire(last_seen, self.now.monotonic)
-        {
+        if self.storing_nodes.expire(last_seen, self.now.monotonic) {
             self.emit(Event::StoringNodesChanged);
         }
 
@@ -374,28 +259,18 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Asks the answering storing nodes for their counts, until no report exceeds the number of
-    /// nodes that this node has met. Repairs collect counts too, but only rarely, and only once
-    /// this node has records.
+    /// Lets a client ask the answering storing nodes for their counts, until no report exceeds the number
+    /// of nodes that answer.
     fn ask_for_counts(&mut self) {
-        let relies_on_peers = self.relies_on_peers();
-        if !relies_on_peers && !self.may_have_unmet_nodes() {
+        if !self.relies_on_peers() {
             return;
         }
 
-        let own = if relies_on_peers {
-            self.count_answering()
-        } else {
-            self.count_for_peers()
-        };
+        let own = self.count_answering();
         let is_settled = self.held_count().is_some_and(|count| count <= own)
             && !self.storing_nodes.has_changed_lately(self.now.monotonic);
-        // A node that stores nothing is not notified of new machines, so it keeps asking one peer.
-        let wanted = if is_settled {
-            usize::from(relies_on_peers)
-        } else {
-            usize::MAX
-        };
+        // A node that stores nothing is not notified of new nodes, so it keeps asking one peer.
+        let wanted = if is_settled { 1 } else { usize::MAX };
 
         let all = self.storing_nodes().iter();
         let answering = all
@@ -403,16 +278,6 @@ impl<A: Address> Kademlia<A> {
             .take(wanted);
         let contacts: Vec<_> = answering.map(|node| node.contact.clone()).collect();
         for contact in contacts {
-            self.ask_for_count(contact);
-        }
-    }
-
-    /// Asks a new contact in a small cluster for its count. The response adds the contact to the
-    /// storing nodes without waiting for the next repair.
-    pub(super) fn ask_new_contact_for_count(&mut self, contact: Contact<A>) {
-        let is_small_cluster = self.config.policy().counts_absent_nodes
-            && self.table.contacts().filter(|entry| entry.stores).count() <= self.config.k;
-        if is_small_cluster && !self.membership.is_released(contact.id) {
             self.ask_for_count(contact);
         }
     }

@@ -14,6 +14,8 @@ pub(super) enum Timer {
     Request(Handle),
     Query(Handle),
     Operation(QueryId),
+    /// The retries of the cluster.
+    Cluster,
     /// Bucket refreshes, PINGs, replication and expiry.
     Maintenance,
 }

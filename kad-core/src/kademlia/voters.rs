@@ -1,25 +1,30 @@
 //! Determines which nodes count for the quorum of a query (`quorum.rs`), and tracks the join.
 //!
 //! A quorum depends on the number of storing nodes, which a new node does not know yet. Operations
-//! therefore wait until the node has joined and, in a cluster, has asked its peers for the cluster
-//! size. Each query then starts with the contacts closest to its key as voters.
+//! therefore wait until the node has joined and, in a cluster, has the roster. Outside a cluster, each
+//! query starts with the contacts closest to its key as voters.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::config::MAX_SEEDS;
-use crate::protocol::message::{Coverage, Request};
+use crate::lookup::Lookup;
+use crate::protocol::message::Coverage;
 use crate::query::requests::RequestEnd;
 use crate::query::{Query, Task};
 use crate::quorum::{Reason, Vote, Voters, majority};
 use crate::routing::holders;
-use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
-use crate::{Address, Contact, Key, Kind, NodeId};
+use crate::{Address, Contact, Kind, NodeId};
 
 /// The progress of the first join.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Join {
+    /// Whether the driver has begun a join, or has used the node without any.
+    pub(super) has_begun: bool,
+    /// Whether operations wait for the join.
+    pub(super) has_waiting_operations: bool,
     /// Whether the join is in progress. Puts and gets wait until it ends.
     pub(super) is_running: bool,
     /// Whether the driver reports the join by [`Input::SetJoining`](crate::Input::SetJoining).
@@ -28,9 +33,8 @@ pub(super) struct Join {
     survey: Survey,
 }
 
-/// The progress of asking peers for the cluster size before the first operation. A new node only
-/// knows the nodes that have answered it, so it could otherwise mistake the minority side of a
-/// partition for the whole cluster.
+/// The progress of asking peers for the size of a private network before the first operation of a client.
+/// It only knows the nodes that have answered it, so it could otherwise mistake a few nodes for all.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Survey {
     #[default]
@@ -54,6 +58,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn set_joining(&mut self, is_joining: bool) {
         self.join.is_reported_by_driver = true;
         self.join.is_running = is_joining;
+        self.report_join(true);
         self.begin_waiting_operations();
     }
 
@@ -61,6 +66,7 @@ impl<A: Address> Kademlia<A> {
         ids.retain(|&id| id != Some(self.local_id()));
         ids.truncate(MAX_SEEDS);
         self.membership.bootstrap_nodes = ids.into();
+        self.report_join(false);
     }
 
     pub(super) fn on_bootstrap_started(&mut self, seeds: &[Contact<A>]) {
@@ -71,6 +77,7 @@ impl<A: Address> Kademlia<A> {
 
         if !self.join.is_reported_by_driver {
             self.join.is_running = true;
+            self.join.has_begun = true;
             self.set_bootstrap_nodes(seeds.iter().map(|seed| Some(seed.id)).collect());
         } else if !self.config.policy().lists_storing_nodes {
             // The seeds include the contacts from the previous run. Count them as absent until they
@@ -89,19 +96,25 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn end_join(&mut self) {
         if !self.join.is_reported_by_driver {
             self.join.is_running = false;
+            self.report_join(false);
             self.begin_waiting_operations();
         }
     }
 
-    /// Whether operations may begin. Asks for the size of a cluster if that is still missing.
+    /// Whether operations may begin. Asks for the size of a private network if that is still missing.
     pub(super) fn poll_joined(&mut self) -> bool {
         if self.join.is_running {
             return false;
         }
 
-        let network = self.config.policy();
-        let uses_reports =
-            network.counts_absent_nodes || network.lists_storing_nodes && self.relies_on_peers();
+        if self.cluster.is_some() {
+            if !self.join.has_begun {
+                self.report_join(true);
+            }
+            return !self.is_cluster_starting();
+        }
+
+        let uses_reports = self.config.policy().lists_storing_nodes && self.relies_on_peers();
         let needs_size = uses_reports && self.count_of_peers().is_none() && !self.table.is_empty();
         if needs_size && self.join.survey == Survey::NotStarted {
             let contacts = self
@@ -123,85 +136,12 @@ impl<A: Address> Kademlia<A> {
         self.join.survey != Survey::Running
     }
 
-    /// Resumes the operations and queries that were waiting for a cluster size request to end.
+    /// Resumes the operations that were waiting for the size of the network.
     pub(super) fn on_size_reported(&mut self) {
         if self.join.survey == Survey::Running && !self.is_surveying() {
             self.join.survey = Survey::Ended;
             self.begin_waiting_operations();
         }
-
-        if self.relies_on_peers() && !self.is_recounting() {
-            for handle in Vec::from_iter(self.queries.handles(|query| query.id.is_some())) {
-                if self
-                    .voters_of(handle)
-                    .is_some_and(|voters| voters.is_recounted)
-                {
-                    self.update_cluster_size(handle);
-                    self.finish(handle);
-                }
-            }
-        }
-    }
-
-    /// Whether a finished query must wait for an up-to-date cluster size before it reports its
-    /// result.
-    ///
-    /// A node that stores nothing is not notified when members leave. If half of the cluster seems
-    /// to be missing, the cluster may just have shrunk, so the node asks for the size once more.
-    pub(super) fn waits_for_recount(&mut self, handle: Handle) -> bool {
-        let query = &self.queries[handle];
-        let is_awaited = query.id.is_some() && !query.is_reported;
-        if !self.config.policy().counts_absent_nodes || !self.relies_on_peers() || !is_awaited {
-            return false;
-        }
-        let Some(voters) = self.voters_of(handle) else {
-            return false;
-        };
-
-        if !voters.is_recounted {
-            if !voters.is_half_missing() {
-                return false;
-            }
-            let failed = Vec::from_iter(voters.failed());
-            self.recount(&failed);
-            if let Some(voters) = self.voters_of(handle) {
-                voters.is_recounted = true;
-            }
-        }
-
-        self.is_recounting()
-    }
-
-    /// Asks the storing nodes that have not failed for the size of the cluster.
-    fn recount(&mut self, failed: &[NodeId]) {
-        let contacts = self.storing_nodes().iter().map(|node| node.contact.clone());
-        let (busy, others): (Vec<_>, Vec<_>) = contacts
-            .filter(|contact| self.is_answering(contact.id))
-            .partition(|contact| failed.contains(&contact.id));
-        if others.is_empty() {
-            return;
-        }
-
-        // Mark the contacts that failed in this query as failed in the routing table too. Until
-        // they answer a PING, the reports of the other nodes decide whether they count.
-        for contact in busy {
-            self.peer_failed(&contact, Referrers::default());
-        }
-
-        for contact in others {
-            if !self
-                .own_requests()
-                .any(|(id, request)| id == contact.id && matches!(request, Request::Space))
-            {
-                self.ask_for_count(contact);
-            }
-        }
-    }
-
-    fn is_recounting(&self) -> bool {
-        self.own_requests().any(|(id, request)| {
-            matches!(request, Request::Space | Request::Forget { .. }) && self.is_answering(id)
-        })
     }
 
     fn voters_of(&mut self, handle: Handle) -> Option<&mut Voters> {
@@ -218,7 +158,7 @@ impl<A: Address> Kademlia<A> {
     /// How much a reader can conclude if this node returns no record of this kind.
     pub(super) fn coverage(&self, kind: Kind) -> Coverage {
         let class = kind.replicas();
-        if self.holder_id().is_none() {
+        if !self.takes_records() || self.client_mode {
             Coverage::StoresNothing
         } else if class.optional_kind().is_some() && !self.config.optional_classes.contains(&class)
         {
@@ -232,9 +172,18 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The initial voters for a new query.
-    pub(super) fn voters(&mut self, key: Key) -> Voters {
+    /// The initial voters for a new query with this lookup.
+    pub(super) fn voters(&mut self, lookup: &Lookup<A>, is_read: bool) -> Voters {
         let mut voters = Voters::new(self.config.policy(), self.config.k);
+        if let Some(cluster) = &self.cluster {
+            voters.named = Some(cluster.named_voters(is_read));
+            for contact in lookup.machines().filter_map(|id| lookup.contact(id)) {
+                voters.insert(&contact, Vote::Pending);
+            }
+            return voters;
+        }
+
+        let key = lookup.target();
         let reach = holders::reach(self.config.k);
         for entry in self
             .table
@@ -263,12 +212,9 @@ impl<A: Address> Kademlia<A> {
             return Some(Reason::PeersLost);
         }
 
-        // After its first repair, a node knows all members of its cluster. Any other missing peer
-        // was replaced or stores nothing.
-        if self.config.policy().counts_absent_nodes && self.join.records == Records::Fetched {
-            return None;
+        if let Some(cluster) = &self.cluster {
+            return (!cluster.has_roster()).then_some(Reason::NotJoined);
         }
-
         self.membership.absence(is_contact, self.now.monotonic)
     }
 
@@ -283,11 +229,15 @@ impl<A: Address> Kademlia<A> {
         self.table.contacts().any(|entry| entry.stores)
     }
 
-    /// Whether a majority of the storing nodes is reachable (a majority of k, if there are more
-    /// than k), or this node is [alone](crate::quorum). This is based on the latest request to each
+    /// Whether a majority of the storing nodes is reachable (outside a cluster, a majority of k if there
+    /// are more than k), or this node is [alone](crate::quorum). This is based on the latest request to each
     /// contact, and sends nothing.
     #[must_use]
     pub fn has_majority(&self) -> bool {
+        if let Some(cluster) = &self.cluster {
+            return cluster.has_majority();
+        }
+
         let storing = self.table.contacts().filter(|entry| entry.stores);
         let alive = storing.filter(|entry| entry.failures == 0).count();
         if alive == 0 && self.absence().is_some() {
@@ -306,6 +256,10 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether this node has no contact, or too few live contacts for a majority.
     pub(super) fn lacks_peers(&self) -> bool {
+        if let Some(cluster) = &self.cluster {
+            return self.table.is_empty() || !self.has_other_voters() || !cluster.has_majority();
+        }
+
         let k = self.config.k;
         let local = usize::from(self.holder_id().is_some());
         let alive = self.table.contacts().filter(|entry| entry.failures == 0);
@@ -313,15 +267,19 @@ impl<A: Address> Kademlia<A> {
         self.table.is_empty() || alive.take(k).count() + local < majority(nodes.min(k))
     }
 
-    /// Updates a query's copy of the cluster size, because more members may have been discovered.
-    pub(super) fn update_cluster_size(&mut self, handle: Handle) {
-        if !self.config.policy().lists_storing_nodes {
+    fn has_other_voters(&self) -> bool {
+        !self.storing_nodes().is_empty()
+    }
+
+    /// Updates a query's copy of the size of a private network, which peers may have reported meanwhile.
+    pub(super) fn update_reported_size(&mut self, handle: Handle) {
+        if !self.config.policy().forgets_absent_nodes() {
             return;
         }
 
         let size = self.count_for_quorums();
         if let Some(voters) = self.voters_of(handle) {
-            voters.cluster_size = size;
+            voters.reported_size = size;
         }
     }
 
@@ -332,6 +290,7 @@ impl<A: Address> Kademlia<A> {
         let reason = match end {
             RequestEnd::Refused | RequestEnd::Invalid => Reason::Failing,
             RequestEnd::NotAdmitted => Reason::NotAdmitted,
+            _ if self.cluster.is_some() => Reason::Unreachable,
             RequestEnd::NotAServer | RequestEnd::Excluded => Reason::StoresNothing,
             _ => self.membership.reason_for_silence(peer.id),
         };

@@ -18,8 +18,8 @@ pub(crate) struct NetworkPolicy {
     /// Whether a node keeps a list of the storing nodes, pings them, and expects a replica at each
     /// holder. Without a list, constant churn is assumed.
     pub(crate) lists_storing_nodes: bool,
-    /// Whether a listed node counts for quorums while it does not answer.
-    pub(crate) counts_absent_nodes: bool,
+    /// Whether a roster names the holders, which count for quorums whether they answer or not.
+    pub(crate) has_roster: bool,
     /// Whether the agreement of the contacts confirms a jump of the local clock. The first contacts of
     /// a network without fixed machines may share a wrong time server.
     pub(crate) confirms_clock_jumps: bool,
@@ -44,7 +44,7 @@ impl NetworkKind {
                 trusts_peers: true,
                 has_quotas: false,
                 lists_storing_nodes: true,
-                counts_absent_nodes: true,
+                has_roster: true,
                 confirms_clock_jumps: true,
                 keeps_pairs: true,
             },
@@ -53,7 +53,7 @@ impl NetworkKind {
                 trusts_peers: true,
                 has_quotas: false,
                 lists_storing_nodes: true,
-                counts_absent_nodes: false,
+                has_roster: false,
                 confirms_clock_jumps: false,
                 keeps_pairs: false,
             },
@@ -62,7 +62,7 @@ impl NetworkKind {
                 trusts_peers: false,
                 has_quotas: true,
                 lists_storing_nodes: false,
-                counts_absent_nodes: false,
+                has_roster: false,
                 confirms_clock_jumps: false,
                 keeps_pairs: false,
             },
@@ -78,6 +78,6 @@ impl NetworkPolicy {
 
     /// Whether a listed node counts only while it answers.
     pub(crate) const fn forgets_absent_nodes(self) -> bool {
-        self.lists_storing_nodes && !self.counts_absent_nodes
+        self.lists_storing_nodes && !self.has_roster
     }
 }

@@ -3,7 +3,10 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
 use crate::protocol::call::{Call, CallAnswer};
+use crate::protocol::stamp::{DeploymentId, Responder};
 use crate::protocol::summary::{Difference, Fingerprint, Segment};
 use crate::record::{Kind, RawRecord, Record, RecordError, Rules, Verdict};
 use crate::{Contact, Key, NetworkKind, NodeId, Subkey, UnixTime};
@@ -22,6 +25,13 @@ pub const MAX_RECORD_BYTES: usize = crate::record::MAX_RECORD;
 /// creates has some 700 bytes; the rest is for later versions. The limit keeps large records out of
 /// lookups.
 pub const MAX_PEER_RECORD_BYTES: usize = 2048;
+
+/// Most machines of a cluster, learners included.
+pub const MAX_MACHINES: usize = 255;
+
+/// Most bytes of a message about the roster, which may have two rosters. A roster of [`MAX_MACHINES`]
+/// with ten record types each takes 36 KiB during a change of voters.
+pub const MAX_ROSTER_BYTES: usize = 192 * 1024;
 
 /// Most holders that an [`Offered`] value names. The receiver may not know the first, or find it
 /// busy.
@@ -64,6 +74,8 @@ pub enum Request<R = Record> {
         /// Whether the sender [passes on](crate::limits::Source::passed_on_by) the records of other
         /// nodes in a repair.
         is_passed_on: bool,
+        /// The cluster of the sender. A node of another cluster refuses the request.
+        deployment: Option<DeploymentId>,
     },
     /// Stores immutable values by key, without their bytes. The receiver extends the TTL of
     /// those that it has, and fetches the others from holders that it knows. It answers as to
@@ -93,11 +105,16 @@ pub enum Request<R = Record> {
     /// Asks whether the peer stores records, and how much it would accept from the sender.
     Space,
     /// Says that a storing node is gone for good: the sender itself, or a node that the operator
-    /// has named. Only valid in a cluster. The response is that of SPACE.
+    /// has named. Only valid in a trusted network. The response is that of SPACE.
     Forget {
         /// The id of the node.
         id: NodeId,
     },
+    /// A message by which the nodes of a [cluster](crate::cluster) keep their roster, of at most
+    /// [`MAX_ROSTER_BYTES`]. Only the state machine reads it.
+    Roster(
+        #[cfg_attr(feature = "serde", serde(with = "crate::protocol::serde_bytes::bytes"))] Bytes,
+    ),
     /// A request of the application.
     Call(Call),
 }
@@ -108,8 +125,8 @@ pub enum Request<R = Record> {
 pub struct Space {
     /// Bytes of new records that the node would accept from the requester now.
     pub free: u64,
-    /// The number of storing nodes that the node counts in a cluster, including itself
-    /// and unreachable nodes, but not the requester; 1 in an open network.
+    /// The number of storing nodes that the node counts in a trusted network, including itself but
+    /// not the requester; 1 in an open network.
     pub storing_nodes: u8,
 }
 
@@ -285,6 +302,8 @@ pub enum Response<A, R = Record> {
         coverage: Coverage,
         /// Contacts closer to the key. May be empty if there are records.
         closer: Vec<Contact<A>>,
+        /// The responder, if it has the roster of a cluster.
+        responder: Option<Responder>,
     },
     /// To STORE and OFFER.
     Stored {
@@ -292,11 +311,15 @@ pub enum Response<A, R = Record> {
         verdicts: Vec<Verdict>,
         /// The contacts closest to the key of the first entry.
         closer: Vec<Contact<A>>,
+        /// The responder, if it has the roster of a cluster.
+        responder: Option<Responder>,
     },
     /// To COMPARE.
     Compared {
         /// One for each part, in order.
         differences: Vec<Difference>,
+        /// The responder, if it has the roster of a cluster.
+        responder: Option<Responder>,
     },
     /// To FETCH.
     Fetched {
@@ -307,6 +330,14 @@ pub enum Response<A, R = Record> {
     },
     /// To SPACE and FORGET.
     Space(Space),
+    /// To ROSTER.
+    Roster {
+        /// At most [`MAX_ROSTER_BYTES`], which only the state machine reads.
+        #[cfg_attr(feature = "serde", serde(with = "crate::protocol::serde_bytes::bytes"))]
+        message: Bytes,
+        /// The addresses of machines, if the requester lacks any; at most [`MAX_MACHINES`].
+        machines: Vec<Contact<A>>,
+    },
     /// To CALL.
     Called {
         /// The answer of the handler.
@@ -340,6 +371,16 @@ impl<A, R> Response<A, R> {
         }
     }
 
+    /// What the response says about its sender in a cluster.
+    pub(crate) const fn responder(&self) -> Option<Responder> {
+        match self {
+            Self::Values { responder, .. }
+            | Self::Stored { responder, .. }
+            | Self::Compared { responder, .. } => *responder,
+            _ => None,
+        }
+    }
+
     /// The contacts in the response.
     pub fn contacts_mut(&mut self) -> Option<&mut Vec<Contact<A>>> {
         match self {
@@ -347,6 +388,7 @@ impl<A, R> Response<A, R> {
             | Self::Values { closer, .. }
             | Self::Stored { closer, .. }
             | Self::Called { closer, .. } => Some(closer),
+            Self::Roster { machines, .. } => Some(machines),
             Self::Pong { .. }
             | Self::Compared { .. }
             | Self::Fetched { .. }
@@ -427,6 +469,8 @@ pub enum Rejection {
     ClientMode,
     /// The node answers lookups, but stores nothing for others.
     StoresNothing,
+    /// The node belongs to another cluster than the requester.
+    OtherCluster,
 }
 
 /// What a failed request says about the contact.

@@ -681,6 +681,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
                 next,
                 coverage,
                 closer,
+                ..
             } => {
                 self.on_answer(Answer {
                     from: from.clone(),

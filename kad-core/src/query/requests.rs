@@ -267,7 +267,7 @@ impl<A> PendingRequest<A> {
 
     /// Whether it is a PING that checks whether a peer is alive.
     pub(crate) const fn is_probe(&self) -> bool {
-        self.query.is_none()
+        self.query.is_none() && matches!(self.kind, RequestKind::Ping)
     }
 
     /// Whether the response is late, so that another peer is asked as well. Always false for a
@@ -299,6 +299,7 @@ pub(crate) enum RequestKind {
     },
     Fetch,
     Space,
+    Roster,
     Call,
 }
 
@@ -328,6 +329,7 @@ impl RequestKind {
             },
             Request::Fetch { .. } => Self::Fetch,
             Request::Space | Request::Forget { .. } => Self::Space,
+            Request::Roster(_) => Self::Roster,
             Request::Call(_) => Self::Call,
         }
     }
@@ -359,6 +361,7 @@ impl RequestKind {
                 | Self::Compare { .. }
                 | Self::Fetch
                 | Self::Space
+                | Self::Roster
                 | Self::Call
         )
     }
@@ -380,13 +383,14 @@ impl RequestKind {
             | (Self::FindNode, Response::Nodes { .. })
             | (Self::FindValue, Response::Values { .. })
             | (Self::Space, Response::Space(_))
+            | (Self::Roster, Response::Roster { .. })
             | (Self::Call, Response::Called { .. })
             | (Self::Fetch, Response::Fetched { .. }) => true,
             (
                 Self::Store { entries } | Self::Offer { entries, .. },
                 Response::Stored { verdicts, .. },
             ) => verdicts.len() == *entries,
-            (Self::Compare { parts, .. }, Response::Compared { differences }) => {
+            (Self::Compare { parts, .. }, Response::Compared { differences, .. }) => {
                 differences.len() == *parts
             }
             (_, _) => false,

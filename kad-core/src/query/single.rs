@@ -26,10 +26,6 @@ impl<A> SingleRequest<A> {
         }
     }
 
-    pub(crate) const fn request(&self) -> &Request {
-        &self.request
-    }
-
     pub(crate) const fn is_ping(&self) -> bool {
         matches!(self.request, Request::Ping)
     }

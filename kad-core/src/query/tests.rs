@@ -191,6 +191,7 @@ impl World {
             | Request::Compare { .. }
             | Request::Fetch { .. }
             | Request::Space
+            | Request::Roster(_)
             | Request::Call(_)
             | Request::Forget { .. } => {
                 unreachable!("no query here pings, compares or calls")
@@ -209,6 +210,7 @@ impl World {
                 },
                 next: None,
                 closer: self.answered_by(id, key),
+                responder: None,
             },
             Request::Store { .. } => {
                 if !self.sybils.contains(&id) {
@@ -217,6 +219,7 @@ impl World {
                 Response::Stored {
                     verdicts: vec![Verdict::Stored],
                     closer: self.answered_by(id, key),
+                    responder: None,
                 }
             }
         })

@@ -34,6 +34,9 @@ pub enum Reason {
     Damaged,
     /// The node is overloaded, its store fails, or its response is invalid.
     Failing,
+    /// The node has answered, but has a later roster than this node, another store than the roster
+    /// names, or a store that its peers have not confirmed since its start.
+    CannotVote,
     /// The peer refuses to admit the local node.
     NotAdmitted,
     /// The node does not answer in time.
@@ -117,6 +120,10 @@ impl fmt::Display for Cause {
             Reason::Undecided => write!(f, "the local validator has postponed {count} answer{s}"),
             Reason::Damaged => write!(f, "{nodes} {has} a damaged replica"),
             Reason::Failing => write!(f, "{nodes} fail{verb_s} or {is} overloaded"),
+            Reason::CannotVote => write!(
+                f,
+                "{nodes} cannot vote after a restart, a lost store or a change of voters"
+            ),
             Reason::NotAdmitted => write!(f, "{count} peer{s} {does} not admit this node"),
             Reason::Unreachable => write!(f, "{nodes} {is} unreachable"),
             Reason::UnknownKind if self.is_unanimous => write!(f, "no peer stores {records}"),

@@ -39,6 +39,9 @@ pub struct ReplicaCount {
     pub cause: Option<Cause>,
     /// The votes among `refusing` that report a newer version.
     pub(crate) newer: u16,
+    /// Acknowledgements in a cluster that `replicas` leaves out: of nodes that cannot vote, and of the
+    /// second replica set during a change of voters.
+    pub(crate) uncounted: u16,
 }
 
 impl ReplicaCount {
@@ -97,9 +100,13 @@ impl ReplicaCount {
             cause: self.cause,
         };
 
-        if self.replicas < nodes {
-            Err(shortfall(self.replicas, nodes, false))
-        } else if self.counted() < votes {
+        // A quorum below the default promises no overlap, so any replica will do.
+        let uncounted = usize::from(self.uncounted);
+        let spare = if votes < default { uncounted } else { 0 };
+
+        if self.replicas + uncounted < nodes {
+            Err(shortfall(self.replicas + uncounted, nodes, false))
+        } else if self.counted() + spare < votes {
             let counts_subnets = self.counted() < self.replicas;
             Err(shortfall(self.counted(), votes, counts_subnets))
         } else {

@@ -90,7 +90,7 @@ pub(crate) fn decide(tally: &Tally, goal: Goal) -> Decision {
     match goal {
         Goal::Return(write) => decide_write(tally, write),
         Goal::Majority { replicas } => Decision::met_if(
-            tally.votes(Vote::Yes) >= half && tally.nodes(Vote::Yes) >= replicas.unwrap_or(0),
+            tally.votes(Vote::Yes) >= half && tally.acknowledgements() >= replicas.unwrap_or(0),
         ),
         Goal::Confirm { answers } => confirm(tally, answers),
         // A caller that is content with one answer expects no protection from a hostile subnet.

@@ -35,6 +35,15 @@ impl Quorums {
         }
     }
 
+    /// Quorums that need each holder.
+    pub(super) const fn of_all(holders: usize) -> Self {
+        Self {
+            holders,
+            write: holders,
+            read: holders,
+        }
+    }
+
     /// The quorums in a network with more nodes than holders. W is three quarters of the holders, as
     /// in Optimistic Provide of IPFS.
     pub(crate) fn of_large_network(holders: usize) -> Self {

@@ -10,7 +10,7 @@ pub(super) mod summary;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::{Cause, Quorums, Reason, ReplicaCount};
+use super::{Cause, NamedVoters, Quorums, Reason, ReplicaCount};
 use crate::limits::source::Source;
 use crate::network::NetworkPolicy;
 use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
@@ -33,12 +33,6 @@ impl Vote {
     /// Whether the node is not one of the storing nodes for this kind of record.
     const fn abstains(self) -> bool {
         matches!(self, Self::No(Reason::StoresNothing | Reason::UnknownKind))
-    }
-
-    /// Whether the node may have shut down. This includes `Failing`, because a node that is
-    /// shutting down answers that it is busy.
-    const fn is_failure(self) -> bool {
-        matches!(self, Self::No(Reason::Unreachable | Reason::Failing))
     }
 
     /// The priority of this vote within its subnet. The lowest rank wins, and ties go to the node
@@ -71,14 +65,13 @@ pub(crate) struct Voters {
     /// Up to [`MIN_VOTING_SUBNETS`] subnets of peers that did not answer. These peers may not
     /// exist, so they don't vote, but their subnets count when deciding whether to vote by subnet.
     silent_subnets: BTreeSet<Source>,
-    /// The number of storing nodes of a cluster, including this node and absent nodes. A client of
-    /// a private network has this number from its peers.
-    pub(crate) cluster_size: usize,
+    /// The number of storing nodes that the peers of a client report in a private network.
+    pub(crate) reported_size: usize,
     /// The reason to believe that other storing nodes exist, even if none of `peers` stores
     /// records.
     pub(crate) absence: Option<Reason>,
-    /// Whether the peers were asked for `cluster_size` again, after half of the nodes had failed.
-    pub(crate) is_recounted: bool,
+    /// The voters in a cluster, where no other node counts.
+    pub(crate) named: Option<NamedVoters>,
 }
 
 impl Voters {
@@ -88,9 +81,9 @@ impl Voters {
             k,
             peers: BTreeMap::new(),
             silent_subnets: BTreeSet::new(),
-            cluster_size: 0,
+            reported_size: 0,
             absence: None,
-            is_recounted: false,
+            named: None,
         }
     }
 
@@ -118,26 +111,6 @@ impl Voters {
     /// The number of subnets of the peers.
     pub(crate) fn subnets(&self) -> usize {
         BTreeSet::from_iter(self.peers.values().map(|&(subnet, _)| subnet)).len()
-    }
-
-    /// The peers whose requests have failed.
-    pub(crate) fn failed(&self) -> impl Iterator<Item = NodeId> {
-        let failed = self.peers.iter().filter(|(_, (_, vote))| vote.is_failure());
-        failed.map(|(&id, _)| id)
-    }
-
-    /// Whether at least half of the cluster has failed, stores nothing, or is unknown to this query.
-    pub(crate) fn is_half_missing(&self) -> bool {
-        let failed = self.failed().count();
-        let votes = self.peers.values().map(|&(_, vote)| vote);
-        let storing = votes.filter(|&vote| vote != Vote::No(Reason::StoresNothing));
-        let unknown = self
-            .cluster_size
-            .min(self.k)
-            .saturating_sub(storing.count());
-
-        let missing = failed + unknown;
-        missing > 0 && 2 * missing >= self.cluster_size
     }
 
     /// Opens a poll for a key. Lookup candidates count as pending voters until they fail, so that a
@@ -180,8 +153,10 @@ impl Poll<'_> {
     }
 
     /// Counts the votes on a record that has `configured` replicas in a large network.
-    pub(crate) fn tally(mut self, kind: Kind, configured: usize, has_ended: bool) -> Tally {
-        self.remove_former_machines();
+    pub(crate) fn tally(self, kind: Kind, configured: usize, has_ended: bool) -> Tally {
+        if let Some(named) = &self.voters.named {
+            return self.tally_of_cluster(named, kind, configured, has_ended);
+        }
 
         // `nodes` has one entry per node and is used for reporting. `votes`, which decides the
         // quorum, has one entry per subnet if there are enough subnets.
@@ -226,12 +201,12 @@ impl Poll<'_> {
         votes.extend(self.local);
 
         // Add negative votes for nodes that the query has not seen, so that a partition does not
-        // lower N: one for each absent cluster member, or one for the rest of the network if this
+        // lower N: one for each node that peers have reported, or one for the rest of the network if this
         // node is cut off.
         let present = nodes.len() - count(&nodes, Vote::No(Reason::StoresNothing));
         let mut absent = alloc::vec![
             Vote::No(Reason::Unreachable);
-            voters.cluster_size.saturating_sub(present)
+            voters.reported_size.saturating_sub(present)
         ];
         if !has_storing_peer && absent.is_empty() {
             absent.extend(voters.absence.map(Vote::No));
@@ -265,6 +240,8 @@ impl Poll<'_> {
             counts_subnets,
             has_shared_subnets,
             are_peers_unanimous,
+            needs_all: false,
+            uncounted: 0,
             nodes,
             votes,
             #[cfg(feature = "tracing")]
@@ -276,22 +253,42 @@ impl Poll<'_> {
         }
     }
 
-    /// Removes unreachable contacts in excess of the known size of a small cluster. They were
-    /// replaced or store nothing, but have not dropped out of the routing table yet.
-    fn remove_former_machines(&mut self) {
-        let size = self.voters.cluster_size;
-        if !self.voters.network.counts_absent_nodes || !(2..=self.voters.k).contains(&size) {
-            return;
+    /// Counts the votes of the holders that a roster names.
+    fn tally_of_cluster(
+        self,
+        named: &NamedVoters,
+        kind: Kind,
+        configured: usize,
+        has_ended: bool,
+    ) -> Tally {
+        let tally = named
+            .electorate
+            .tally(self.key, kind, configured, |machine| {
+                let vote = if machine.id == named.local {
+                    self.local
+                } else {
+                    let peer = self.peers.get(&machine.id.distance(self.key));
+                    peer.map(|&(_, vote)| vote)
+                };
+                named.vote_of(machine, vote.unwrap_or(Vote::No(Reason::Unreachable)))
+            });
+
+        let of_peers = self.peers.values().map(|&(_, vote)| vote);
+        let mut answers = of_peers.clone().filter(|&vote| vote != Vote::Pending);
+        let first_answer = answers.next();
+        let acknowledgements = of_peers.chain(self.local).filter(|&vote| vote == Vote::Yes);
+        Tally {
+            has_ended,
+            are_peers_unanimous: answers.all(|vote| Some(vote) == first_answer),
+            uncounted: acknowledgements.count() - tally.votes(Vote::Yes),
+            #[cfg(feature = "tracing")]
+            key: self.key,
+            #[cfg(feature = "tracing")]
+            peers: self.peers,
+            #[cfg(feature = "tracing")]
+            local: self.local,
+            ..tally
         }
-
-        let votes = self.peers.values().map(|&(_, vote)| vote).chain(self.local);
-        let storing = votes.filter(|&vote| vote != Vote::No(Reason::StoresNothing));
-        let surplus = storing.count().saturating_sub(size);
-
-        let silent = self.peers.extract_if(.., |_, (_, vote)| {
-            *vote == Vote::No(Reason::Unreachable) || self.voters.is_recounted && vote.is_failure()
-        });
-        silent.take(surplus).for_each(drop);
     }
 
     /// The number of silent subnets that have no voter.
@@ -324,6 +321,7 @@ fn count(votes: &[Vote], wanted: Vote) -> usize {
 
 /// The counted votes on one read or write.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(crate) struct Tally {
     kind: Kind,
     configured: usize,
@@ -333,6 +331,10 @@ pub(crate) struct Tally {
     counts_subnets: bool,
     has_shared_subnets: bool,
     are_peers_unanimous: bool,
+    /// Whether a read needs the answers of all voters.
+    needs_all: bool,
+    /// [`ReplicaCount::uncounted`].
+    uncounted: usize,
     /// The answer of each node, for reports.
     nodes: Vec<Vote>,
     /// The votes that decide: one for each subnet if `counts_subnets`, else one for each node.
@@ -347,11 +349,13 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Counts one vote for each holder that a roster names.
-    pub(crate) fn of_named_holders(kind: Kind, votes: Vec<Vote>) -> Self {
+    /// Counts one vote for each voter of a cluster that may hold a record.
+    pub(super) fn of_voters(kind: Kind, configured: usize, votes: Vec<Vote>) -> Self {
         Self {
             kind,
-            configured: votes.len(),
+            configured,
+            needs_all: false,
+            uncounted: 0,
             storing: votes.len(),
             has_ended: false,
             counts_subnets: false,
@@ -368,17 +372,29 @@ impl Tally {
         }
     }
 
+    pub(super) fn needing_all_if(self, needs_all: bool) -> Self {
+        Self { needs_all, ..self }
+    }
+
+    /// The votes beyond the write quorum; negative if that is not met.
+    pub(super) fn margin(&self) -> isize {
+        self.votes(Vote::Yes).cast_signed() - self.quorums().write.cast_signed()
+    }
+
     /// The number of votes with this value.
     pub(crate) fn votes(&self, vote: Vote) -> usize {
         count(&self.votes, vote)
     }
 
-    /// The number of nodes that have answered so, whatever their subnets.
-    pub(super) fn nodes(&self, vote: Vote) -> usize {
-        count(&self.nodes, vote)
+    /// The number of nodes that have acknowledged a write, whether or not each has a vote.
+    pub(super) fn acknowledgements(&self) -> usize {
+        count(&self.nodes, Vote::Yes) + self.uncounted
     }
 
     pub(crate) fn quorums(&self) -> Quorums {
+        if self.needs_all {
+            return Quorums::of_all(self.storing);
+        }
         let quorums = Quorums::new(self.storing, self.configured);
         if self.counts_subnets && self.kind != Kind::Immutable {
             quorums.with_second_overlap()
@@ -402,7 +418,7 @@ impl Tally {
         };
         let full = nodes(&[Reason::Full]);
         let key_full = nodes(&[Reason::KeyFull]);
-        let failing = nodes(&[Reason::Failing, Reason::Postponed]);
+        let failing = nodes(&[Reason::Failing, Reason::Postponed, Reason::CannotVote]);
         let refusing = nodes(&[
             Reason::NewerVersion,
             Reason::RateLimited,
@@ -439,6 +455,7 @@ impl Tally {
             refusing: saturate(refusing),
             unreachable: saturate(silent.min(missing - pending)),
             cause: self.cause(),
+            uncounted: saturate(self.uncounted),
             newer: saturate(self.votes(Vote::No(Reason::NewerVersion))),
         }
     }

@@ -95,10 +95,12 @@ pub(crate) struct AntiEntropy<A> {
     surplus: BTreeMap<Segment, u32>,
     /// For each segment, the local record count at its first comparison.
     held: BTreeMap<Segment, u32>,
-    /// Sessions that have compared all of their parts, and have left no record to another session.
-    exhausted: usize,
-    /// Whether a session has compared all of its parts.
-    has_completed: bool,
+    /// The peers whose sessions have compared all of their parts.
+    completed: Vec<NodeId>,
+    /// Those of `completed` that have left no record to another session.
+    exhausted: Vec<NodeId>,
+    /// Those of `exhausted` that have delivered each record that they have listed.
+    exact: Vec<NodeId>,
     /// Whether a session has ended early because its peer or the local store failed.
     has_failed: bool,
     /// Whether a session failed after delivering records, in which case its peer probably has more.
@@ -116,6 +118,8 @@ struct Session<A> {
     has_transferred: bool,
     /// Whether it has left records to another session, which may then fail to deliver them.
     has_skipped: bool,
+    /// Whether the peer has replaced or removed a record before it was fetched.
+    has_missed: bool,
     /// Parts to compare, with the fingerprint of the peer if it is known.
     uncompared: Vec<(Segment, Option<Fingerprint>)>,
     /// Parts of which the peer has listed its record hashes, ascending.
@@ -185,8 +189,9 @@ impl<A: Address> AntiEntropy<A> {
             trusts_peers: network.trusts_peers,
             surplus: segments.map(|&segment| (segment, 0)).collect(),
             held: BTreeMap::new(),
-            exhausted: 0,
-            has_completed: false,
+            completed: Vec::new(),
+            exhausted: Vec::new(),
+            exact: Vec::new(),
             has_failed: false,
             was_interrupted: false,
             is_full: false,
@@ -301,7 +306,7 @@ impl<A: Address> AntiEntropy<A> {
     /// Whether the task has ended and fetched everything it could. In an open network, one
     /// completed session makes up for failed sessions, unless they had been delivering records.
     pub(crate) fn is_complete(&self) -> bool {
-        let is_covered = !self.trusts_peers && self.has_completed && !self.was_interrupted;
+        let is_covered = !self.trusts_peers && self.has_completed() && !self.was_interrupted;
         self.sessions.is_empty() && (!self.has_failed || is_covered)
     }
 
@@ -312,12 +317,30 @@ impl<A: Address> AntiEntropy<A> {
 
     /// Whether the task has ended, has had a peer, and has fetched what each of its peers holds.
     pub(crate) const fn has_compared_with_all(&self) -> bool {
-        self.sessions.is_empty() && self.has_completed && !self.has_failed
+        self.sessions.is_empty() && self.has_completed() && !self.has_failed
     }
 
     /// The number of peers whose records have all been fetched, whatever became of other sessions.
     pub(crate) const fn exhausted_peers(&self) -> usize {
-        self.exhausted
+        self.exhausted.len()
+    }
+
+    const fn has_completed(&self) -> bool {
+        !self.completed.is_empty()
+    }
+
+    /// The peers of which each listed record has arrived.
+    pub(crate) fn exact_peers(&self) -> &[NodeId] {
+        &self.exact
+    }
+
+    /// The peers of which each listed record has arrived, or is gone at the peer that was asked for it.
+    pub(crate) fn complete_peers(&self) -> &[NodeId] {
+        if self.has_failed {
+            &self.exhausted
+        } else {
+            &self.completed
+        }
     }
 
     /// Whether a peer has delivered only a part of its records. A stranger does not count, as it can
@@ -470,8 +493,11 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 |session: &mut Session<A>| matches!(session.state, State::Done | State::Failed);
             for session in self.sessions.extract_if(.., has_ended) {
                 let has_failed = matches!(session.state, State::Failed);
-                self.has_completed |= !has_failed;
-                self.exhausted += usize::from(!has_failed && !session.has_skipped);
+                let id = (!has_failed).then_some(session.peer.id);
+                let exhausted = id.filter(|_| !session.has_skipped);
+                self.completed.extend(id);
+                self.exhausted.extend(exhausted);
+                self.exact.extend(exhausted.filter(|_| !session.has_missed));
                 self.has_failed |= has_failed;
                 self.was_interrupted |= has_failed && session.has_transferred;
             }
@@ -492,7 +518,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         let mut unknown = Vec::new();
         if let Some(session) = Session::awaiting(&mut self.sessions, from.id) {
             match (mem::replace(&mut session.state, State::Idle), response) {
-                (State::Comparing(parts), Response::Compared { differences }) => {
+                (State::Comparing(parts), Response::Compared { differences, .. }) => {
                     for ((segment, own), difference) in parts.iter().zip(&differences) {
                         if let Some(surplus) = self.surplus.get_mut(segment) {
                             *surplus =
@@ -541,7 +567,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let was_same = self.confirmed && end.stats.requests == 1;
         Some(Event::Synchronized(end.with(
-            self.has_completed.then_some(Synchronized { was_same }),
+            self.has_completed().then_some(Synchronized { was_same }),
         )))
     }
 
@@ -580,6 +606,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 // Each FETCH must leave fewer records, so that the session ends.
                 if marks.len() >= fetching.asked.len() + fetching.rest.len() {
                     marks = fetching.rest;
+                    session.has_missed = true;
                 }
                 if marks.is_empty() {
                     State::Idle
@@ -624,6 +651,7 @@ impl<A: Clone> Session<A> {
             idle_requests: 0,
             has_transferred: false,
             has_skipped: false,
+            has_missed: false,
             uncompared: segments
                 .into_iter()
                 .map(|segment| (segment, None))

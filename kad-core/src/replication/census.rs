@@ -463,7 +463,9 @@ impl<A: Address> QueryTask<A> for Census<A> {
             (Some((_, peer)), Response::Space(space)) => {
                 peer.has_space = space.free >= MAX_RECORD as u64;
             }
-            (Some((_, peer)), Response::Compared { differences }) => peer.differences = differences,
+            (Some((_, peer)), Response::Compared { differences, .. }) => {
+                peer.differences = differences;
+            }
             (Some((index, _)), Response::Stored { verdicts, .. }) => {
                 if let State::Restoring(listing) = &mut self.state {
                     self.census.sent +=

@@ -265,6 +265,7 @@ mod tests {
             found: vec![Found::Record(other)],
             next: None,
             closer: Vec::new(),
+            responder: None,
         };
         assert!(task.on_response(&holder, response).is_err());
         task.on_failure(holder.id);

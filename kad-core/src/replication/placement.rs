@@ -7,6 +7,7 @@
 //!
 //! `replicas.rs` decides whether a node is sent the record itself or an offer.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::replicas::{Next, Payload, Replicas};
@@ -15,10 +16,11 @@ use crate::interface::input::UnreadValue;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, SybilDefence};
 use crate::network::NetworkPolicy;
 use crate::protocol::message::{MAX_RECORD_BYTES, MAX_RECORDS, Request};
+use crate::quorum::Electorate;
 use crate::record::ReplicaClass;
 use crate::routing::density::NetworkSize;
 use crate::routing::holders;
-use crate::{Address, Contact, Key, NodeId, Verdict};
+use crate::{Address, Contact, Kind, NodeId, Verdict};
 
 /// Limit on the bytes that one OFFER asks a node to fetch. They take two seconds at 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = MAX_RECORD_BYTES;
@@ -63,6 +65,8 @@ pub(super) struct RegionPlacement<A> {
     pub(super) is_blind: bool,
     /// [`Write::quorum`](super::Write::quorum).
     pub(super) quorum: Option<usize>,
+    /// The voters of a cluster. The lookup then finds the holders of all records.
+    pub(super) electorate: Option<Electorate>,
     nodes: Vec<Recipient<A>>,
     pub(super) records: Vec<PlacedRecord<A>>,
 }
@@ -141,6 +145,7 @@ impl<A: Address> Recipient<A> {
         Some(Request::Store {
             entries,
             is_passed_on: false,
+            deployment: None,
         })
     }
 
@@ -203,6 +208,7 @@ impl<A: Address> RegionPlacement<A> {
             known: Prefix::ALL,
             is_blind: false,
             quorum: None,
+            electorate: None,
             nodes: Vec::new(),
             records: Vec::new(),
         }
@@ -211,7 +217,9 @@ impl<A: Address> RegionPlacement<A> {
     /// Starts a new region. The recipients are the nodes that `lookup` found: the 2k closest to one
     /// key in the region.
     pub(super) fn begin(&mut self, lookup: &Lookup<A>, region: Prefix) {
-        self.known = lookup.known_part(region, holders::reach(self.policy.k));
+        if self.electorate.is_none() {
+            self.known = lookup.known_part(region, holders::reach(self.policy.k));
+        }
 
         self.nodes.retain(|node| node.has_failed);
         self.nodes
@@ -272,6 +280,14 @@ impl<A: Address> RegionPlacement<A> {
 
     /// Whether the records can get all replicas without this node.
     pub(super) fn can_replace(&self, id: NodeId) -> bool {
+        if self
+            .records
+            .iter()
+            .any(|placed| self.has_named_holders(&placed.payload))
+        {
+            return false;
+        }
+
         let others = self.live_nodes().filter(|node| node.id != id);
         match self.position(id) {
             Some(node) => holders::can_replace(
@@ -344,8 +360,12 @@ impl<A: Address> RegionPlacement<A> {
         let payload = &self.records[index].payload;
         let policy = self.policy;
         let key = payload.key();
-        let replicas = policy.replicas(payload.replicas());
-        let order = self.order(key);
+        let order = self.order(payload);
+        let replicas = if self.has_named_holders(payload) {
+            order.len()
+        } else {
+            policy.replicas(payload.replicas())
+        };
 
         let peers = order.iter().flatten().take(policy.k);
         let distances = peers.map(|&node| self.nodes[node].contact.id.distance(key));
@@ -364,9 +384,15 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// The order of holders for a key: indexes of the nodes that have not failed, and `None` for
+    /// Whether a roster names the holders of a record, so that no other node can replace them.
+    fn has_named_holders(&self, payload: &Payload) -> bool {
+        self.electorate.is_some() && payload.slot().kind != Kind::Immutable
+    }
+
+    /// The order of holders for a record: indexes of the nodes that have not failed, and `None` for
     /// this node.
-    fn order(&self, key: Key) -> Vec<Option<usize>> {
+    fn order(&self, payload: &Payload) -> Vec<Option<usize>> {
+        let key = payload.key();
         let peers = self
             .nodes
             .iter()
@@ -377,6 +403,14 @@ impl<A: Address> RegionPlacement<A> {
         let mut nodes: Vec<_> = peers
             .chain(self.policy.holder_id.map(|id| (None, id, None)))
             .collect();
+
+        let electorate = self.electorate.as_ref();
+        let named = electorate.map_or_else(BTreeSet::new, |voters| {
+            voters.holders(key, payload.slot().kind)
+        });
+        if !named.is_empty() {
+            nodes.retain(|(_, id, _)| named.contains(id));
+        }
 
         holders::sort(
             &mut nodes,
@@ -554,7 +588,7 @@ impl<A: Address> RegionPlacement<A> {
             Some(node) => !replicas.contains(self.nodes[node].contact.id),
             None => !replicas.is_local_holder,
         };
-        if let Some(node) = self.order(payload.key()).into_iter().find(is_free) {
+        if let Some(node) = self.order(payload).into_iter().find(is_free) {
             self.assign_to(index, node);
         }
     }

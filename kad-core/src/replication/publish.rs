@@ -81,7 +81,7 @@ impl BulkWrite {
 /// Many records on the way to their holders.
 #[derive(Debug)]
 pub(crate) struct Publish<A> {
-    pub(crate) voters: Voters,
+    voters: Voters,
     origin: Origin,
     /// When the application gets its result.
     wait: Wait,
@@ -300,6 +300,22 @@ impl<A: Address> Publish<A> {
                     .replicas
                     .has_majority(&self.voters, lookup, self.placement.quorum, false)
             })
+    }
+
+    /// Whether the write of any record would fail if it ended now.
+    pub(crate) fn misses_quorum(&self, lookup: &Lookup<A>) -> bool {
+        let mut records = self.placement.records.iter();
+        records.any(|placed| {
+            placed
+                .replicas
+                .misses_quorum(&self.voters, lookup, self.placement.quorum)
+        })
+    }
+
+    /// Sets the nodes that count for the quorums. In a cluster, they are the only holders.
+    pub(crate) fn set_voters(&mut self, voters: Voters) {
+        self.placement.electorate = (voters.named.as_ref()).map(|named| named.electorate.clone());
+        self.voters = voters;
     }
 
     /// The votes on the record that is furthest from its quorum, among those that were sent.

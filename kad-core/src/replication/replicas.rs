@@ -361,6 +361,17 @@ impl<A: Address> Replicas<A> {
         decide(&tally, Goal::Majority { replicas: quorum }).is_met()
     }
 
+    /// Whether the write would fail if it ended now.
+    pub(crate) fn misses_quorum(
+        &self,
+        voters: &Voters,
+        lookup: &Lookup<A>,
+        quorum: Option<usize>,
+    ) -> bool {
+        let tally = self.tally(voters, Some(lookup), true, |_| true);
+        tally.replica_count().check(quorum).is_err()
+    }
+
     fn poll<'a>(
         &self,
         voters: &'a Voters,

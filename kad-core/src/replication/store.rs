@@ -30,7 +30,7 @@ use crate::task::{
 use crate::{Address, Contact, Event, Key, NodeId, StoreReply, Verdict};
 
 /// A request to send one version of a record to its holders.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Write {
     pub(crate) record: Record,
     pub(crate) expected: Option<u64>,
@@ -122,12 +122,22 @@ impl<A: Address> StoreTask<A> {
         let reason = StoreReason::Publish {
             republish: write.republish,
         };
+        let mut task = Self::new(write.record, write.expected, reason, policy);
+        if let Some(named) = &voters.named
+            && task.record.kind() != Kind::Immutable
+        {
+            // During a change of voters, a record has two replica sets.
+            let holders = named
+                .electorate
+                .holders(task.record.key(), task.record.kind());
+            task.wanted = task.wanted.max(holders.len());
+        }
         Self {
             goal: write.goal,
             quorum: write.quorum,
             client: write.client,
             voters,
-            ..Self::new(write.record, write.expected, reason, policy)
+            ..task
         }
     }
 
@@ -401,6 +411,12 @@ impl<A: Address> StoreTask<A> {
         }
     }
 
+    /// Whether the write would fail if it ended now.
+    pub(crate) fn misses_quorum(&self, lookup: &Lookup<A>) -> bool {
+        self.replicas
+            .misses_quorum(&self.voters, lookup, self.quorum)
+    }
+
     /// Whether the write has no majority, and some nodes have not answered.
     fn lacks_answers(&self, lookup: &Lookup<A>) -> bool {
         let tally = self
@@ -523,6 +539,7 @@ impl<A: Address> StoreTask<A> {
             Next::Store | Next::Wait => Request::Store {
                 entries: vec![self.entry(self.expected)],
                 is_passed_on: self.reason == StoreReason::Repair,
+                deployment: None,
             },
         };
         QueryAction::Ask(contact, request)
@@ -562,7 +579,9 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         response: Response<A>,
     ) -> Result<LookupUpdate<A>, InvalidResponse> {
         match response {
-            Response::Stored { verdicts, closer } => {
+            Response::Stored {
+                verdicts, closer, ..
+            } => {
                 let verdict = self.interpret(*verdicts.first().ok_or(InvalidResponse)?);
                 self.replicas.set_verified(from);
 

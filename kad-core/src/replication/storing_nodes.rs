@@ -1,28 +1,23 @@
-//! The storing nodes in a cluster, including those that do not answer now.
+//! The storing nodes in a trusted network, including those that do not answer now.
 //!
-//! The routing table drops a node seconds after it fails. If quorums shrank with the table, the
-//! last surviving node of three would acknowledge writes with a single replica. A node therefore
-//! stays on this list until it leaves, the operator removes it, or a new storing node joins at its
-//! address.
-//!
-//! The list lacks any node that has been down ever since the local node was set up. To account for
-//! those nodes, each entry also records how many storing nodes that peer has *reported*. Reports
-//! are kept across partitions and restarts.
+//! The routing table drops a node seconds after it fails. This list keeps its address, so that the two
+//! nodes find each other after a partition or a restart. In a cluster, it follows the roster. In a
+//! private network, a node stays until it stops, is absent for an hour, or a new storing node joins at
+//! its address. Each entry then also has the number of storing nodes that the peer has *reported*.
 
-use alloc::boxed::Box;
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use crate::protocol::MAX_MACHINES;
 use crate::{Address, Contact, Duration, Instant, NodeId, Now, UnixTime};
 
-/// The maximum number of storing nodes that a node remembers. When the list is full, the least
+/// The maximum number of storing nodes that a node of a private network remembers. When the list is full, the least
 /// recently seen node is dropped. The exact count only matters up to k.
 pub const MAX_STORING_NODES: usize = 2 * crate::protocol::message::MAX_CLOSER;
 
 /// How long peers may take to learn of a change to the list.
 const CHANGE_DELAY: Duration = Duration::from_secs(60);
 
-/// A machine of a cluster that stores records for others.
+/// A node of a trusted network that stores records for others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoringNode<A> {
     /// The node, with the address at which it last answered.
@@ -40,32 +35,17 @@ pub(crate) struct StoringNodes<A> {
     nodes: Vec<StoringNode<A>>,
     /// Until this time, the reports of peers may lag behind the list.
     changing_until: Instant,
-    /// Allocated for the first removal.
-    removals: Option<Box<Removals>>,
     /// Whether several nodes can share an address. If not, a new node replaces the node that was
     /// listed at its address.
     pub(crate) share_addresses: bool,
 }
 
-/// Removals that peers may not know about yet.
-#[derive(Debug, Default)]
-struct Removals {
-    /// The number of nodes that were removed lately. A peer may count them until `until`.
-    recent: usize,
-    until: Instant,
-    /// The latest [`MAX_STORING_NODES`] nodes that are gone for good, the oldest first.
-    departed: VecDeque<NodeId>,
-    /// The peers that were sent `departed` within the last [`CHANGE_DELAY`], and when.
-    notified: Vec<(NodeId, Instant)>,
-}
-
 impl<A: Address> StoringNodes<A> {
     pub(crate) fn new(mut nodes: Vec<StoringNode<A>>) -> Self {
-        nodes.truncate(MAX_STORING_NODES);
+        nodes.truncate(MAX_MACHINES);
         Self {
             nodes,
             changing_until: Instant::ZERO,
-            removals: None,
             share_addresses: false,
         }
     }
@@ -97,53 +77,43 @@ impl<A: Address> StoringNodes<A> {
         now < self.changing_until
     }
 
-    /// The number of other nodes that this node has met, and that a peer may count.
-    pub(crate) fn count_met(&self, now: Instant) -> usize {
-        self.nodes.len() + self.count_removed(now)
-    }
-
-    /// The number of nodes removed so recently that peers may still count them. Older removals are
-    /// left out, because each would cancel out a node that only a peer has met.
-    pub(crate) fn count_removed(&self, now: Instant) -> usize {
-        let removals = self
-            .removals
-            .as_ref()
-            .filter(|removals| now < removals.until);
-        removals.map_or(0, |removals| removals.recent)
-    }
-
-    /// Remembers that a node has left permanently, so that peers that are down now can be notified
-    /// later.
-    pub(crate) fn on_departed(&mut self, id: NodeId) {
-        let removals = self.removals.get_or_insert_default();
-        if removals.departed.contains(&id) {
-            return;
+    /// Replaces the list with the voters of a cluster, which come in the order of their ids. Returns
+    /// whether that has changed a node or its address.
+    pub(crate) fn replace<'a>(
+        &mut self,
+        voters: impl Iterator<Item = &'a Contact<A>>,
+        now: Now,
+    ) -> bool
+    where
+        A: 'a,
+    {
+        let voters = Vec::from_iter(voters);
+        if self
+            .nodes
+            .iter()
+            .map(|node| &node.contact)
+            .eq(voters.iter().copied())
+        {
+            return false;
         }
 
-        if removals.departed.len() == MAX_STORING_NODES {
-            removals.departed.pop_front();
-        }
-        removals.departed.push_back(id);
-        removals.notified.clear();
-    }
-
-    /// Returns the departures to send to `peer`, and marks the peer as notified. The list is empty
-    /// if the peer was notified recently.
-    pub(crate) fn take_departures_for(&mut self, peer: NodeId, now: Instant) -> Vec<NodeId> {
-        let Some(Removals {
-            departed, notified, ..
-        }) = self.removals.as_deref_mut()
-        else {
-            return Vec::new();
+        let node = |contact: &Contact<A>| {
+            let known = self.nodes.iter().find(|node| node.contact.id == contact.id);
+            StoringNode {
+                contact: contact.clone(),
+                last_seen: known.map_or(now.unix, |node| node.last_seen),
+                reported: 0,
+            }
         };
+        self.nodes = voters.into_iter().map(node).collect();
+        true
+    }
 
-        notified.retain(|&(_, time)| now.since(time) < CHANGE_DELAY);
-        if notified.len() == MAX_STORING_NODES || notified.iter().any(|&(id, _)| id == peer) {
-            return Vec::new();
+    /// Records that a node has answered.
+    pub(crate) fn touch(&mut self, id: NodeId, now: Now) {
+        if let Some(node) = self.nodes.iter_mut().find(|node| node.contact.id == id) {
+            node.last_seen = now.unix;
         }
-
-        notified.push((peer, now));
-        departed.iter().copied().collect()
     }
 
     /// Records the count that `peer` reported. Higher reports from other peers are lowered to
@@ -176,10 +146,6 @@ impl<A: Address> StoringNodes<A> {
         }
 
         if is_storing {
-            if let Some(removals) = &mut self.removals {
-                removals.departed.retain(|&id| id != from.id);
-            }
-
             // A new node replaces the node that was listed at its address. This does not apply to
             // known nodes, which may just have swapped addresses.
             if !self.share_addresses {
@@ -218,13 +184,9 @@ impl<A: Address> StoringNodes<A> {
             return false;
         }
 
-        let recent = self.count_removed(now) + removed;
         self.changing_until = now + CHANGE_DELAY;
-        let removals = self.removals.get_or_insert_default();
-        removals.recent = recent;
-        removals.until = self.changing_until;
 
-        // Subtract the removed nodes from the reports too, or they would count as unmet nodes.
+        // Subtract the removed nodes from the reports too, or they would still count for a client.
         let removed = u8::try_from(removed).unwrap_or(u8::MAX);
         for node in self.nodes.iter_mut().filter(|node| node.reported > 0) {
             // A peer counts at least itself.

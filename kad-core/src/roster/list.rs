@@ -4,72 +4,34 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::{fmt, iter};
 
-use super::voters::{Machine, VoterSet};
-use crate::quorum::{Goal, Tally, Vote, Wait, WriteGoal, decide};
+use crate::UnixTime;
+use crate::protocol::{DeploymentId, MAX_MACHINES, RosterVersion, Stamp};
+use crate::quorum::{Electorate, Machine, VoterSet};
 use crate::record::ReplicaClass;
-use crate::{Key, Kind, UnixTime};
-
-/// The most machines of a roster, learners included.
-pub const MAX_MACHINES: usize = 255;
-
-/// The random id of a cluster. Clusters with different ids exchange nothing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DeploymentId(pub u64);
-
-/// The version of a roster. A greater version replaces a smaller version.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Version {
-    /// The time of the latest recovery in Unix seconds, or the previous epoch plus one if that is
-    /// greater; 0 before the first recovery.
-    pub epoch: u64,
-    /// A random number that orders two recoveries with the same epoch.
-    pub rank: u64,
-    /// The number of changes in this epoch.
-    pub changes: u64,
-}
-
-/// The name of one roster, which each message carries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Stamp {
-    /// The cluster.
-    pub deployment: DeploymentId,
-    /// The version of its roster.
-    pub version: Version,
-}
-
-impl Stamp {
-    /// Whether this is a later roster of the same cluster.
-    #[must_use]
-    pub fn follows(self, other: Self) -> bool {
-        self.deployment == other.deployment && self.version > other.version
-    }
-
-    /// The stamp after one change.
-    pub(super) const fn next(mut self) -> Self {
-        self.version.changes += 1;
-        self
-    }
-}
 
 /// The machines of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Roster {
-    stamp: Stamp,
+    pub(super) stamp: Stamp,
+    /// The number of changes in this epoch when the voters or the incoming voters last changed.
+    pub(super) voters_since: u64,
     /// All machines; those that are not voters are learners.
-    machines: BTreeSet<Machine>,
-    voters: VoterSet,
+    pub(super) machines: BTreeSet<Machine>,
+    /// The learners that have been voters, and so still have records.
+    pub(super) former_voters: BTreeSet<Machine>,
+    pub(super) voters: VoterSet,
     /// The voters after the change that is in progress.
-    incoming: Option<VoterSet>,
+    pub(super) incoming: Option<VoterSet>,
     /// Whether a write of an earlier epoch may be at only one of the voters, so that a read needs
     /// all of them.
-    is_recovering: bool,
+    pub(super) is_recovering: bool,
 }
 
 /// The difference between one version of a roster and the next version.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// Adds a learner.
-    Admit(Machine),
+    /// Adds learners.
+    Admit(Vec<Machine>),
     /// Removes a learner.
     Remove(Machine),
     /// Begins the change to these voters, which the roster must list.
@@ -86,8 +48,10 @@ impl Roster {
         let roster = Self {
             stamp: Stamp {
                 deployment,
-                version: Version::default(),
+                version: RosterVersion::default(),
             },
+            voters_since: 0,
+            former_voters: BTreeSet::new(),
             machines: voters.machines().collect(),
             voters,
             incoming: None,
@@ -99,15 +63,13 @@ impl Roster {
     /// The first roster of a new epoch. It begins with a change from the survivors to themselves, by
     /// which they copy each other's records.
     pub(super) fn recovered(
-        &self,
+        previous: Stamp,
         survivors: VoterSet,
         now: UnixTime,
         rank: u64,
     ) -> Result<Self, InvalidChange> {
-        let mut roster = Self::first(self.stamp.deployment, survivors.clone())?;
-        roster.stamp.version.epoch = now
-            .as_secs()
-            .max(self.stamp.version.epoch.saturating_add(1));
+        let mut roster = Self::first(previous.deployment, survivors.clone())?;
+        roster.stamp.version.epoch = now.as_secs().max(previous.version.epoch.saturating_add(1));
         roster.stamp.version.rank = rank;
         roster.incoming = Some(survivors);
         roster.is_recovering = true;
@@ -119,10 +81,15 @@ impl Roster {
     pub(super) fn changed(&self, change: Change) -> Result<Self, InvalidChange> {
         let mut next = self.clone();
         next.stamp = self.stamp.next();
+        if !matches!(change, Change::Admit(_) | Change::Remove(_)) {
+            next.voters_since = next.stamp.version.changes;
+        }
 
         match change {
-            Change::Admit(machine) if self.lists(machine) => return Err(InvalidChange::Listed),
-            Change::Admit(machine) => next.machines.extend([machine]),
+            Change::Admit(machines) if machines.iter().any(|&machine| self.lists(machine)) => {
+                return Err(InvalidChange::Listed);
+            }
+            Change::Admit(machines) => next.machines.extend(machines),
             Change::Remove(machine) if self.has_vote(machine) => return Err(InvalidChange::Voter),
             Change::Remove(machine) if !self.lists(machine) => return Err(InvalidChange::Unlisted),
             Change::Remove(machine) => next.machines.retain(|&other| other != machine),
@@ -139,7 +106,25 @@ impl Roster {
             Change::Abort if self.incoming.is_none() => return Err(InvalidChange::NotChanging),
             Change::Abort => next.incoming = None,
         }
+
+        let earlier = self
+            .former_voters
+            .iter()
+            .copied()
+            .chain(self.voters.machines());
+        next.former_voters = earlier
+            .filter(|&machine| next.lists(machine) && !next.voters.contains(machine))
+            .collect();
         next.check_size()
+    }
+
+    /// Whether the fields fit together, which a received roster has to show.
+    pub(super) fn is_consistent(&self) -> bool {
+        let mut voters = self.voter_sets().flat_map(VoterSet::machines);
+        self.voters_since <= self.stamp.version.changes
+            && voters.all(|voter| self.lists(voter))
+            && self.former_voters.is_subset(&self.machines)
+            && (self.incoming.is_some() || !self.is_recovering)
     }
 
     fn check_size(self) -> Result<Self, InvalidChange> {
@@ -153,6 +138,21 @@ impl Roster {
     #[must_use]
     pub const fn stamp(&self) -> Stamp {
         self.stamp
+    }
+
+    /// The stamp of the version that has last changed the voters. Later versions have only admitted or
+    /// removed learners, which no operation has to know.
+    #[must_use]
+    pub const fn voter_stamp(&self) -> Stamp {
+        let mut stamp = self.stamp;
+        stamp.version.changes = self.voters_since;
+        stamp
+    }
+
+    /// Whether a learner has been a voter.
+    #[must_use]
+    pub fn was_voter(&self, machine: Machine) -> bool {
+        self.former_voters.contains(&machine)
     }
 
     /// All machines, in the order of their node ids.
@@ -195,35 +195,38 @@ impl Roster {
         iter::once(&self.voters).chain(&self.incoming)
     }
 
-    /// Whether the machines that have `answered` confirm a read of a record with `k` holders.
-    pub fn confirms_read(
-        &self,
-        key: Key,
-        kind: Kind,
-        k: usize,
-        answered: impl Fn(Machine) -> bool,
-    ) -> bool {
-        // The survivors of a recovery may include former learners, which displace the earlier holders.
-        let holders = if self.is_recovering { MAX_MACHINES } else { k };
-        self.voter_sets().all(|voters| {
-            let tally = tally(voters, key, kind, holders, &answered);
-            let answers = self.is_recovering.then(|| tally.quorums().holders);
-            decide(&tally, Goal::Confirm { answers }).is_met()
-        })
+    /// The voters of a write of a record with `k` holders.
+    pub(crate) fn writers(&self, k: usize) -> Electorate {
+        Electorate {
+            sets: self.voter_sets().cloned().collect(),
+            k,
+            needs_all: false,
+        }
     }
 
-    /// Whether a write of a record with `k` holders succeeds with the machines that have
-    /// `acknowledged` it.
-    pub fn confirms_write(
+    /// The voters of a read. The survivors of a recovery may include former learners, which displace the
+    /// earlier holders.
+    pub(crate) fn readers(&self, k: usize) -> Electorate {
+        Electorate {
+            needs_all: self.is_recovering,
+            ..self.writers(k)
+        }
+    }
+
+    /// Whether the `chosen` machines are a read quorum for each key of a class.
+    pub(crate) fn has_read_quorums(
         &self,
-        key: Key,
-        kind: Kind,
+        class: ReplicaClass,
         k: usize,
-        acknowledged: impl Fn(Machine) -> bool,
+        chosen: impl Fn(Machine) -> bool + Copy,
     ) -> bool {
-        let goal = Goal::Return(WriteGoal::new(Wait::Quorum));
-        self.voter_sets()
-            .all(|voters| decide(&tally(voters, key, kind, k, &acknowledged), goal).is_met())
+        self.voter_sets().all(|voters| {
+            if self.is_recovering {
+                voters.with_class(class).all(chosen)
+            } else {
+                voters.has_quorums(class, k, chosen)
+            }
+        })
     }
 
     /// Whether a copy from these `sources` has every write of an earlier version.
@@ -254,8 +257,8 @@ impl Roster {
     /// The classes with `k` holders whose records the change in progress has to copy. A class whose
     /// holders stay the same needs no quorum, so its absent holders delay no change.
     ///
-    /// Chunks are copied too, but no change waits for a quorum of their few holders: one replica of an
-    /// immutable value is proof enough.
+    /// No change waits for chunks, which repair moves afterwards. Reads find a chunk at any voter or
+    /// former voter, as one replica of an immutable value is proof enough.
     fn moving_classes(&self) -> Vec<ReplicaClass> {
         let Some(incoming) = &self.incoming else {
             return Vec::new();
@@ -269,24 +272,6 @@ impl Roster {
         };
         classes.into_iter().filter(moves).collect()
     }
-}
-
-fn tally(
-    voters: &VoterSet,
-    key: Key,
-    kind: Kind,
-    k: usize,
-    has_voted: &impl Fn(Machine) -> bool,
-) -> Tally {
-    let vote = |holder| {
-        if has_voted(holder) {
-            Vote::Yes
-        } else {
-            Vote::Pending
-        }
-    };
-    let holders = voters.holders(key, kind.replicas(), k);
-    Tally::of_named_holders(kind, holders.into_iter().map(vote).collect())
 }
 
 /// Why a change of the roster cannot be proposed. Nothing has changed.
@@ -333,3 +318,43 @@ impl fmt::Display for InvalidChange {
 }
 
 impl core::error::Error for InvalidChange {}
+
+/// The decisions of queries, for tests that count votes without messages.
+#[cfg(test)]
+mod decisions {
+    use super::{Machine, Roster};
+    use crate::quorum::{Goal, Vote, Wait, WriteGoal, decide};
+    use crate::{Key, Kind};
+
+    const fn vote(has_voted: bool) -> Vote {
+        if has_voted { Vote::Yes } else { Vote::Pending }
+    }
+
+    impl Roster {
+        pub(crate) fn confirms_read(
+            &self,
+            key: Key,
+            kind: Kind,
+            k: usize,
+            answered: impl Fn(Machine) -> bool,
+        ) -> bool {
+            let tally = self
+                .readers(k)
+                .tally(key, kind, k, |holder| vote(answered(holder)));
+            decide(&tally, Goal::Confirm { answers: None }).is_met()
+        }
+
+        pub(crate) fn confirms_write(
+            &self,
+            key: Key,
+            kind: Kind,
+            k: usize,
+            acknowledged: impl Fn(Machine) -> bool,
+        ) -> bool {
+            let tally = self
+                .writers(k)
+                .tally(key, kind, k, |holder| vote(acknowledged(holder)));
+            decide(&tally, Goal::Return(WriteGoal::new(Wait::Quorum))).is_met()
+        }
+    }
+}

@@ -3,9 +3,10 @@
 //! Each message names the roster of its sender. The roster itself is attached only for a recipient
 //! that is known to have an earlier version, or no roster.
 
-use super::list::{Roster, Stamp};
+use super::list::Roster;
 use super::paxos::Ballot;
-use super::voters::Machine;
+use crate::protocol::Stamp;
+use crate::quorum::Machine;
 
 /// A request to another machine. It may be lost, delayed or repeated.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -3,11 +3,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::list::{Change, DeploymentId, InvalidChange, Roster, Stamp};
+use super::list::{Change, InvalidChange, Roster};
 use super::message::{Answer, Question, Request, Response};
 use super::paxos::{Acceptor, Ballot, Phase, Proposal, Quorum};
 use super::standing::{Standing, StatusRound};
-use super::voters::{Machine, VoterSet};
+use crate::protocol::{DeploymentId, Responder, RosterVersion, Stamp};
+use crate::quorum::{Machine, VoterSet};
 use crate::{NodeId, UnixTime};
 
 /// What a machine keeps across restarts. It belongs in the store of the records, so that both are lost
@@ -44,8 +45,7 @@ impl Saved {
 ///
 /// Its driver follows three rules:
 ///
-/// 1. If a call changes [`saved`](Self::saved), commit that state before sending any message or vote.
-///    Commit it after the writes of records that were admitted before the call.
+/// 1. If a call changes [`saved`](Self::saved), commit that state before sending any message.
 /// 2. Send the [`pending`](Self::pending) requests, and repeat them while they stay pending.
 /// 3. Pass only the messages of peers that may belong to the cluster. A machine without a roster
 ///    adopts the first roster that it is sent.
@@ -100,12 +100,34 @@ impl Participant {
         deployment: DeploymentId,
         voters: VoterSet,
     ) -> Result<(), InvalidChange> {
+        self.propose_first(deployment, voters, Quorum::All)
+    }
+
+    /// Like [`found`](Self::found), for machines that already hold the records of a cluster. A majority
+    /// is enough, because a machine that has lost its store is not one of them.
+    ///
+    /// # Errors
+    /// As for [`found`](Self::found).
+    pub fn migrate(
+        &mut self,
+        deployment: DeploymentId,
+        voters: VoterSet,
+    ) -> Result<(), InvalidChange> {
+        self.propose_first(deployment, voters, Quorum::Majority)
+    }
+
+    fn propose_first(
+        &mut self,
+        deployment: DeploymentId,
+        voters: VoterSet,
+        quorum: Quorum,
+    ) -> Result<(), InvalidChange> {
         if self.roster().is_some() {
             return Err(InvalidChange::HasRoster);
         }
 
         let acceptors = BTreeSet::from_iter(voters.machines());
-        self.begin_proposal(Roster::first(deployment, voters)?, acceptors, Quorum::All);
+        self.begin_proposal(Roster::first(deployment, voters)?, acceptors, quorum);
         Ok(())
     }
 
@@ -130,18 +152,34 @@ impl Participant {
         Ok(())
     }
 
+    /// Whether a proposal waits for answers.
+    #[must_use]
+    pub const fn is_proposing(&self) -> bool {
+        self.proposal.is_some()
+    }
+
+    /// Stops pursuing a proposal. It may still be chosen, if another proposer finds it accepted.
+    pub fn withdraw(&mut self) {
+        self.proposal = None;
+    }
+
     /// Starts a new epoch with only these voters, without asking any machine. Writes that reached no
     /// survivor are lost, and so are the writes that the other machines accept until they learn of the
-    /// epoch.
+    /// epoch. A machine without a roster starts a new cluster.
     ///
     /// # Errors
-    /// If this machine has no roster or is not a survivor, or if the survivors are too many.
+    /// If this machine is not a survivor, or if the survivors are too many.
     pub fn recover(&mut self, survivors: VoterSet, now: UnixTime) -> Result<(), InvalidChange> {
-        let roster = self.roster().ok_or(InvalidChange::NoRoster)?;
         if !survivors.contains(self.machine()) {
             return Err(InvalidChange::Unlisted);
         }
-        self.adopt(roster.recovered(survivors, now, self.ballot.proposer)?);
+
+        let nonce = self.ballot.proposer;
+        let previous = self.stamp().unwrap_or_else(|| Stamp {
+            deployment: DeploymentId(nonce),
+            version: RosterVersion::default(),
+        });
+        self.adopt(Roster::recovered(previous, survivors, now, nonce)?);
         self.advance();
         Ok(())
     }
@@ -179,10 +217,17 @@ impl Participant {
             Question::Prepare(_) | Question::Accept(..) => Answer::Unavailable,
         };
         self.advance();
+        self.respond(request.stamp, answer)
+    }
 
-        let roster = self
-            .roster()
-            .filter(|roster| is_news(roster, request.stamp));
+    /// Answers a request without voting on it.
+    #[must_use]
+    pub fn decline(&self, request: &Request) -> Response {
+        self.respond(request.stamp, Answer::Unavailable)
+    }
+
+    fn respond(&self, known: Option<Stamp>, answer: Answer) -> Response {
+        let roster = self.roster().filter(|roster| is_news(roster, known));
         Response {
             sender: self.machine(),
             stamp: self.stamp(),
@@ -226,8 +271,8 @@ impl Participant {
         }
     }
 
-    /// This machine has copied all records that it needs from `source`, and has committed them. Each
-    /// response of the source must have had this `stamp`, and [its vote](Self::votes_under).
+    /// This machine has copied all records that it needs from `source`, and has committed them. The
+    /// source must have been confirmed, and must have saved the voters of the roster with this `stamp`.
     pub fn on_copied(&mut self, stamp: Stamp, source: Machine) {
         let is_source =
             |roster: &Roster| roster.stamp() == stamp && roster.voters().contains(source);
@@ -279,12 +324,27 @@ impl Participant {
         self.saved.roster.as_ref()
     }
 
-    /// Whether this machine may vote on a read or a write whose sender has this roster. It need not
-    /// know that roster: the sender counts only the holders that its roster names.
+    /// Whether the peers have confirmed since the start that the store of this machine is current.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        self.standing == Standing::Confirmed
+    }
+
+    /// What the votes of this machine say about it; `None` without a roster.
+    #[must_use]
+    pub fn responder(&self) -> Option<Responder> {
+        Some(Responder {
+            stamp: self.roster()?.voter_stamp(),
+            incarnation: self.machine().incarnation,
+            is_confirmed: self.is_confirmed(),
+        })
+    }
+
+    /// Whether the vote of this machine counts for an operation under this roster.
     #[must_use]
     pub fn votes_under(&self, stamp: Stamp) -> bool {
-        let is_current = |own: Stamp| stamp == own || stamp.follows(own);
-        self.standing == Standing::Confirmed && self.stamp().is_some_and(is_current)
+        self.responder()
+            .is_some_and(|responder| responder.counts_under(stamp))
     }
 
     /// Whether this machine is an incoming voter that has yet to copy its records from the old voters.

@@ -7,8 +7,7 @@
 use alloc::collections::BTreeSet;
 
 use super::list::Roster;
-use super::voters::Machine;
-use crate::quorum::majority;
+use crate::quorum::{Machine, majority};
 
 /// The number of one attempt to choose a roster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

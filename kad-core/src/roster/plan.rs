@@ -7,17 +7,18 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use super::list::{Change, MAX_MACHINES, Roster};
-use super::voters::{Machine, Voter, VoterSet};
+use super::list::{Change, Roster};
 use crate::Duration;
+use crate::protocol::MAX_MACHINES;
+use crate::quorum::{Machine, Voter, VoterSet};
 use crate::record::ReplicaClass;
 
 /// The absence after which a machine is given up, and the uptime after which a learner is promoted.
 /// Restarts and short jobs thus move no records.
-const SETTLING_TIME: Duration = Duration::from_secs(600);
+pub(crate) const SETTLING_TIME: Duration = Duration::from_secs(600);
 
 /// No absence leaves fewer voters, and learners fill the voters up to this number without a wait.
-const MIN_VOTERS: usize = 3;
+pub(crate) const MIN_VOTERS: usize = 3;
 
 /// What is known about one machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct Observation {
     pub classes: BTreeSet<ReplicaClass>,
     /// Whether it [has copied](super::Participant::has_copied) its records as an incoming voter.
     pub has_copied: bool,
+    /// Whether it has failed to copy its records, for example for lack of space.
+    pub cannot_copy: bool,
 }
 
 /// Whether a machine answers.
@@ -60,8 +63,8 @@ impl Presence {
 
 /// The next change for a cluster whose records have `k` holders; `None` if none is due or possible.
 ///
-/// A machine answers only while it could vote. So it is absent while it is in client mode, or lacks the
-/// space to copy its records. A listed machine without an observation counts as absent since just now.
+/// A machine answers only while it could vote. So it is absent while it is in client mode.
+/// A listed machine without an observation counts as absent since just now.
 #[must_use]
 pub fn plan(
     roster: &Roster,
@@ -74,8 +77,9 @@ pub fn plan(
         observed,
     };
     // A new machine is admitted first, so that it can replace a voter in the same change.
-    if let Some(machine) = planner.newcomer() {
-        return Some(Change::Admit(machine));
+    let newcomers = planner.newcomers();
+    if !newcomers.is_empty() {
+        return Some(Change::Admit(newcomers));
     }
 
     let change = match roster.incoming() {
@@ -92,25 +96,29 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn newcomer(&self) -> Option<Machine> {
-        if self.roster.machines().count() >= MAX_MACHINES {
-            return None;
-        }
-        let mut machines = self.observed.keys().copied();
-        machines.find(|&machine| {
+    /// The machines that wait for their admission, as far as the roster has space.
+    fn newcomers(&self) -> Vec<Machine> {
+        let space = MAX_MACHINES.saturating_sub(self.roster.machines().count());
+        let waiting = self.observed.keys().copied().filter(|&machine| {
             !self.roster.lists(machine) && matches!(self.presence(machine), Presence::Up(_))
-        })
+        });
+        waiting.take(space).collect()
     }
 
     /// A learner that has left or is given up. It is admitted again if it returns.
+    ///
+    /// A former voter stays listed while the roster has space. It still has its records, so no
+    /// tombstone may be dropped in its absence.
     fn former_learner(&self) -> Option<Machine> {
+        let is_full = self.roster.machines().count() >= MAX_MACHINES;
         let mut learners = self
             .roster
             .machines()
             .filter(|&machine| !self.roster.has_vote(machine));
         learners.find(|&machine| {
             let presence = self.presence(machine);
-            presence.has_ended() || presence.is_overdue()
+            presence.has_ended()
+                || presence.is_overdue() && (is_full || !self.roster.was_voter(machine))
         })
     }
 
@@ -133,7 +141,16 @@ impl Planner<'_> {
                 .get(&machine)
                 .is_some_and(|seen| seen.has_copied)
         };
-        let is_copying = |machine| self.presence(machine).answers() && !has_copied(machine);
+        let is_copying = |machine| self.can_copy(machine) && !has_copied(machine);
+        // Another learner may be running, and would be the better voter.
+        let is_lost_learner = |machine| {
+            !self.roster.voters().contains(machine)
+                && !self.presence(machine).answers()
+                && !has_copied(machine)
+        };
+        if incoming.machines().any(is_lost_learner) && !self.roster.is_recovering() {
+            return Some(Change::Abort);
+        }
         if self.roster.has_enough_copies(self.k, has_copied) && !incoming.machines().any(is_copying)
         {
             return Some(Change::Finish);
@@ -146,7 +163,13 @@ impl Planner<'_> {
     /// Whether the machines that answer are enough for the change in `joint`.
     fn can_finish(&self, joint: &Roster) -> bool {
         let answers = |machine| self.presence(machine).answers();
-        joint.has_enough_sources(self.k, answers) && joint.has_enough_copies(self.k, answers)
+        joint.has_enough_sources(self.k, answers)
+            && joint.has_enough_copies(self.k, |machine| self.can_copy(machine))
+    }
+
+    fn can_copy(&self, machine: Machine) -> bool {
+        let seen = self.observed.get(&machine);
+        seen.is_some_and(|seen| seen.presence.answers() && !seen.cannot_copy)
     }
 
     /// The voters that the cluster should have; `None` if all its machines leave.

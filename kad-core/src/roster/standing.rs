@@ -10,9 +10,8 @@
 use alloc::collections::BTreeSet;
 
 use super::list::Roster;
-use super::voters::Machine;
 use crate::NodeId;
-use crate::quorum::majority;
+use crate::quorum::{Machine, majority};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Standing {

@@ -32,6 +32,7 @@ use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;
 pub use self::entry::Entry;
 use self::entry::{FAILURES_MASK, TableEntry};
+pub(crate) use self::responsibility::responsibilities_among;
 pub use crate::config::table::{SubnetLimits, TableConfig};
 use crate::contact::Subnets;
 use crate::id::ID_BITS;

@@ -45,7 +45,15 @@ pub(super) fn write<A: EncodeAddress>(
     body: &mut BodyWriter,
     contacts: &[Contact<A>],
 ) -> Result<(), EncodeError> {
-    body.list("contacts", MAX_CLOSER, contacts, write_contact)
+    write_up_to(MAX_CLOSER, body, contacts)
+}
+
+pub(super) fn write_up_to<A: EncodeAddress>(
+    max: usize,
+    body: &mut BodyWriter,
+    contacts: &[Contact<A>],
+) -> Result<(), EncodeError> {
+    body.list("contacts", max, contacts, write_contact)
 }
 
 /// Reads contacts, and drops and counts those without an address in scope.
@@ -53,7 +61,15 @@ pub(super) fn read<A: EncodeAddress>(
     codec: &Codec,
     body: &mut BodyReader<'_>,
 ) -> Result<Vec<Contact<A>>, DecodeError> {
-    let count = body.count("contacts", MAX_CLOSER, MIN_CONTACT_BYTES)?;
+    read_up_to(MAX_CLOSER, codec, body)
+}
+
+pub(super) fn read_up_to<A: EncodeAddress>(
+    max: usize,
+    codec: &Codec,
+    body: &mut BodyReader<'_>,
+) -> Result<Vec<Contact<A>>, DecodeError> {
+    let count = body.count("contacts", max, MIN_CONTACT_BYTES)?;
     let mut contacts = Vec::with_capacity(count);
     for _ in 0..count {
         contacts.extend(read_contact(body, codec.scope)?);

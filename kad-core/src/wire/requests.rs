@@ -2,7 +2,7 @@
 
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
-use super::{DecodeError, EncodeError, calls, kind, summaries};
+use super::{DecodeError, EncodeError, calls, kind, rosters, summaries};
 use crate::id::ID_BYTES;
 use crate::protocol::message::{
     FindValue, MAX_OFFER_HOLDERS, MAX_RECORDS, Offered, Request, StoreEntry, Want,
@@ -25,6 +25,7 @@ pub(super) const fn kind(request: &Request) -> u8 {
         Request::Fetch { .. } => kind::FETCH,
         Request::Space => kind::SPACE,
         Request::Forget { .. } => kind::FORGET,
+        Request::Roster(_) => kind::ROSTER,
         Request::Call(_) => kind::CALL,
     }
 }
@@ -38,6 +39,7 @@ pub(super) fn write(
         Request::Ping | Request::Space => Ok(()),
         Request::Forget { id } => body.value(&id.to_bytes()),
         Request::FindNode { target, .. } => body.value(&target.to_bytes()),
+        Request::Roster(message) => rosters::write_message(body, message),
         Request::Call(call) => calls::write_call(body, call),
         Request::FindValue(find) => write_find_value(body, find),
         Request::Store { entries, .. } => {
@@ -83,6 +85,7 @@ pub(super) fn read(
             Request::Store {
                 entries,
                 is_passed_on: false, // A flag of the header.
+                deployment: None,    // An extension.
             }
         }
         kind::OFFER => {
@@ -103,6 +106,7 @@ pub(super) fn read(
         kind::FORGET => Request::Forget {
             id: NodeId::from_bytes(body.value()?),
         },
+        kind::ROSTER => Request::Roster(rosters::read_message(cx.frame, body)?),
         kind::CALL => Request::Call(calls::read_call(cx.frame, body)?),
         unknown => return Err(DecodeError::UnknownKind(unknown)),
     })

@@ -3,12 +3,14 @@
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, MIN_RECORD_BYTES, RecordWriter};
 use super::{
-    DecodeError, EncodeAddress, EncodeError, Scope, address, calls, contacts, kind, summaries,
+    DecodeError, EncodeAddress, EncodeError, Scope, address, calls, contacts, kind, rosters,
+    summaries,
 };
 use crate::id::ID_BYTES;
 use crate::protocol::Coverage;
 use crate::protocol::message::{
-    FindValue, Found, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request, Response, Space, Want,
+    FindValue, Found, MAX_MACHINES, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Rejection, Request,
+    Response, Space, Want,
 };
 use crate::protocol::summary::is_same_record;
 use crate::record::RawRecord;
@@ -85,12 +87,13 @@ const RECORD_ERRORS: [RecordError; 13] = [
 const INVALID_FOR_ITS_TYPE: u64 = 11;
 
 /// Rejections by number, with the same rule.
-const REJECTIONS: [Rejection; 5] = [
+const REJECTIONS: [Rejection; 6] = [
     Rejection::Unsupported,
     Rejection::Busy,
     Rejection::Malformed,
     Rejection::ClientMode,
     Rejection::StoresNothing,
+    Rejection::OtherCluster,
 ];
 
 fn to_number<T: PartialEq>(all: &[T], value: &T) -> u8 {
@@ -111,6 +114,7 @@ pub(super) const fn kind<A>(response: &Response<A>) -> u8 {
         Response::Compared { .. } => kind::COMPARED,
         Response::Fetched { .. } => kind::FETCHED,
         Response::Space(_) => kind::FREE_SPACE,
+        Response::Roster { .. } => kind::ROSTER_ANSWER,
         Response::Called { .. } => kind::CALLED,
         Response::Rejected(_) => kind::REJECTED,
     }
@@ -151,11 +155,13 @@ pub(super) fn write<A: EncodeAddress>(
             body.value(&next.map(Subkey::to_bytes))?;
             contacts::write(body, closer)
         }
-        Response::Stored { verdicts, closer } => {
+        Response::Stored {
+            verdicts, closer, ..
+        } => {
             body.list("verdicts", MAX_RECORDS, verdicts, write_verdict)?;
             contacts::write(body, closer)
         }
-        Response::Compared { differences } => summaries::write_differences(body, differences),
+        Response::Compared { differences, .. } => summaries::write_differences(body, differences),
         Response::Fetched { records } => {
             let records = records.iter().filter(|record| is_live(record));
             body.list("records", MAX_RECORDS, records, |body, record| {
@@ -163,6 +169,10 @@ pub(super) fn write<A: EncodeAddress>(
             })
         }
         Response::Space(space) => body.value(&(space.free, space.storing_nodes)),
+        Response::Roster { message, machines } => {
+            rosters::write_message(body, message)?;
+            contacts::write_up_to(MAX_MACHINES, body, machines)
+        }
         Response::Called { answer, closer } => {
             calls::write_answer(body, answer)?;
             contacts::write(body, closer)
@@ -258,7 +268,10 @@ pub(super) fn read<A: EncodeAddress>(
         (kind::STORED, Request::Offer { entries }) => read_stored(cx, body, entries.len()),
         (kind::COMPARED, Request::Compare { parts }) => {
             let differences = summaries::read_differences(body, parts.len())?;
-            Ok(Response::Compared { differences })
+            Ok(Response::Compared {
+                differences,
+                responder: None,
+            })
         }
         (kind::FETCHED, Request::Fetch { segment, marks }) => {
             let count = body.count("records", marks.len().min(MAX_RECORDS), MIN_RECORD_BYTES)?;
@@ -282,14 +295,22 @@ pub(super) fn read<A: EncodeAddress>(
                 storing_nodes,
             }))
         }
+        (kind::ROSTER_ANSWER, Request::Roster(_)) => Ok(Response::Roster {
+            message: rosters::read_message(cx.frame, body)?,
+            machines: contacts::read_up_to(MAX_MACHINES, cx.codec, body)?,
+        }),
         (kind::CALLED, Request::Call(_)) => Ok(Response::Called {
             answer: calls::read_answer(cx.frame, body)?,
             closer: contacts::read(cx.codec, body)?,
         }),
         (kind::REJECTED, _) => read_rejection(body).map(Response::Rejected),
-        (known @ (kind::PONG..=kind::FETCHED | kind::FREE_SPACE | kind::CALLED), _) => {
-            Err(DecodeError::UnexpectedResponse(known))
-        }
+        (
+            known @ (kind::PONG..=kind::FETCHED
+            | kind::FREE_SPACE
+            | kind::CALLED
+            | kind::ROSTER_ANSWER),
+            _,
+        ) => Err(DecodeError::UnexpectedResponse(known)),
         (unknown, _) => Err(DecodeError::UnknownKind(unknown)),
     }
 }
@@ -309,7 +330,11 @@ fn read_stored<A: EncodeAddress>(
     }
     let verdicts = body.elements(entries, read_verdict)?;
     let closer = contacts::read(cx.codec, body)?;
-    Ok(Response::Stored { verdicts, closer })
+    Ok(Response::Stored {
+        verdicts,
+        closer,
+        responder: None,
+    })
 }
 
 fn read_values<A: EncodeAddress>(
@@ -381,6 +406,7 @@ fn read_values<A: EncodeAddress>(
             Coverage::Full
         },
         closer,
+        responder: None,
     })
 }
 

@@ -280,7 +280,7 @@ impl Choices<'_> {
             Request::FindValue(_) => Request::FindValue(self.ask()),
             Request::Store { .. } => Request::Store {
                 entries: self.entries(),
-                is_passed_on: self.below(2) == 0,
+                is_passed_on: self.below(2) == 0, deployment: None
             },
             Request::Offer { .. } => Request::Offer { entries: self.offered() },
             Request::Compare { .. } => Request::Compare { parts: self.parts() },
@@ -289,6 +289,7 @@ impl Choices<'_> {
                 marks: (0..[0, 1, 64, 65][self.below(4)]).collect(),
             },
             Request::Space => Request::Space,
+            Request::Roster(_) => Request::Roster(vec![0; self.below(80)].into()),
             Request::Forget { .. } => Request::Forget { id: self.id() },
             Request::Call(_) => Request::Call(Call {
                 protocol: "any".into(),
@@ -417,6 +418,7 @@ impl Choices<'_> {
             found: self.found(),
             next: [None, Some(self.id().into())][self.below(2)],
             closer: self.contacts(),
+            responder: None,
         }
     }
 
@@ -424,6 +426,7 @@ impl Choices<'_> {
         Response::Stored {
             verdicts: (0..entries).map(|_| self.verdict()).collect(),
             closer: self.contacts(),
+            responder: None,
         }
     }
 
@@ -435,11 +438,12 @@ impl Choices<'_> {
             Response::Values { .. } => self.values(),
             Response::Stored { .. } => Response::Stored {
                 verdicts: self.verdicts(),
-                closer: self.contacts(),
+                closer: self.contacts(), responder: None
             },
-            Response::Compared { .. } => Response::Compared { differences: self.differences() },
+            Response::Compared { .. } => Response::Compared { differences: self.differences(), responder: None },
             Response::Fetched { .. } => Response::Fetched { records: self.records() },
             Response::Space(_) => self.space(),
+            Response::Roster { .. } => self.roster(),
             Response::Called { .. } => self.called(),
             Response::Rejected(_) => Response::Rejected(self.rejection()),
         })
@@ -456,12 +460,14 @@ impl Choices<'_> {
             Request::Offer { entries } => self.stored(entries.len()),
             Request::Compare { parts } => Response::Compared {
                 differences: parts.iter().map(|_| self.difference()).collect(),
+                responder: None,
             },
             Request::Fetch { .. } => Response::Fetched {
                 records: self.records(),
             },
             Request::Space | Request::Forget { .. } => self.space(),
             Request::Call(_) => self.called(),
+            Request::Roster(_) => self.roster(),
         }
     }
 
@@ -476,6 +482,13 @@ impl Choices<'_> {
         Response::Called {
             answer: answers[self.below(answers.len())].clone(),
             closer: self.contacts(),
+        }
+    }
+
+    fn roster(&mut self) -> Response<u32> {
+        Response::Roster {
+            message: vec![0; self.below(80)].into(),
+            machines: Vec::new(),
         }
     }
 
@@ -532,6 +545,12 @@ impl Choices<'_> {
                 records: self.records(),
                 more: self.below(2) == 0,
             },
+            StoreReply::Roster { .. } => StoreReply::Roster {
+                state: None,
+                has_records: self.below(2) == 0,
+                is_durable: self.below(2) == 0,
+            },
+            StoreReply::RosterSaved => StoreReply::RosterSaved,
             StoreReply::Failed => StoreReply::Failed,
         })
     }

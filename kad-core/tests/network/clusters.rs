@@ -21,6 +21,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 fn config() -> Config {
     let mut config = Config::default();
     config.network_kind = NetworkKind::Cluster;
+    config.promotion_delay = Duration::ZERO;
     config
 }
 
@@ -38,6 +39,7 @@ fn join(world: &mut Simulation, via: u32, config: Config) -> u32 {
     let contacts = vec![world.contact(via)];
     let joined = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
     assert!(joined.0.is_ok());
+    world.run_for(3 * SECOND);
     node
 }
 
@@ -394,10 +396,13 @@ fn a_large_value_is_transferred_once_and_its_holders_share_the_work() {
 fn a_holder_that_delays_large_values_does_not_delay_their_reader() {
     for late in 0..3 {
         let mut world = machines(710, 3);
-        let began = world.monotonic();
-        read_large_values(&mut world, |world| world.nodes[late].remote = 20 * SECOND);
-        let elapsed = world.monotonic().since(began);
-        assert!(elapsed < 8 * SECOND, "{elapsed:?}");
+        let began = std::cell::Cell::new(world.monotonic());
+        read_large_values(&mut world, |world| {
+            world.nodes[late].remote = 20 * SECOND;
+            began.set(world.monotonic());
+        });
+        let elapsed = world.monotonic().since(began.get());
+        assert!(elapsed < 4 * SECOND, "{elapsed:?}");
     }
 }
 
@@ -463,9 +468,11 @@ fn a_leaving_machine_finds_the_next_holder_of_each_record() {
     const K: usize = 4;
     let mut config = Config::for_network(&Parameters::default().with_k(K as u16));
     config.network_kind = NetworkKind::Cluster;
+    config.promotion_delay = Duration::ZERO;
     config.chunk_replicas = K;
     for seed in 0..30 {
         let mut world = Simulation::joined(seed, 16, &config);
+        world.run_for(20 * SECOND);
         let records = chunks(&mut world, 60, DAY);
         for record in &records {
             for node in world.closest(record.key()).into_iter().take(K) {
@@ -499,6 +506,7 @@ fn two_machines_that_leave_concurrently_do_not_rely_on_each_other() {
             .for_each(|record| insert_directly(&mut world, node, record));
     }
     world.feed(1, Input::SetLeaving { is_leaving: true });
+    world.feed(1, Input::Forget { id: world.id(1) });
     world.nodes[2].store.full = true;
     assert_eq!(world.leave(0).only_here, 200);
 

@@ -117,6 +117,7 @@ impl World {
                     .collect(),
                 next: None,
                 closer: closer(ask.key),
+                responder: None,
             },
             _ => Response::Pong {
                 unix: UnixTime::from_secs(BEGINNING),

@@ -86,7 +86,7 @@ fn nodes_join_on_one_processor(seed: u64, nodes: usize, kind: NetworkKind) -> Ve
 
 #[test]
 fn nodes_that_overload_their_processor_all_join_and_cause_no_storm() {
-    let handshakes = nodes_join_on_one_processor(901, 350, NetworkKind::Cluster);
+    let handshakes = nodes_join_on_one_processor(901, 350, NetworkKind::Private);
     assert!(
         handshakes.iter().all(|&count| count <= 40),
         "{handshakes:?}"
@@ -96,7 +96,7 @@ fn nodes_that_overload_their_processor_all_join_and_cause_no_storm() {
 #[test]
 #[ignore = "slow: .ci/long slow"]
 fn a_thousand_nodes_join_sixteen_at_a_time() {
-    let kinds = [NetworkKind::Cluster, NetworkKind::Open]
+    let kinds = [NetworkKind::Private, NetworkKind::Open]
         .into_iter()
         .cycle();
     for (seed, kind) in (902..910).zip(kinds) {

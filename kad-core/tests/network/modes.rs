@@ -132,6 +132,7 @@ fn a_client_rejects_every_request_and_names_its_mode() {
             Request::Store {
                 entries: vec![record.into()],
                 is_passed_on: false,
+                deployment: None,
             },
             Request::Compare { parts },
             Request::Fetch {
@@ -419,7 +420,8 @@ fn a_client_can_list_and_fetch_records_without_knowing_their_keys() {
     put(&mut world, 0, &record, false);
     let holder = world.closest(record.key())[0];
     let parts = vec![(Prefix::ALL.into(), Fingerprint::default())];
-    let Response::Compared { differences } = world.serve(holder, Request::Compare { parts }) else {
+    let Response::Compared { differences, .. } = world.serve(holder, Request::Compare { parts })
+    else {
         panic!("it does not compare")
     };
     let marks = vec![record.as_raw().mark()];

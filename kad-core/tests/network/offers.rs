@@ -159,6 +159,7 @@ fn offers_cannot_make_a_holder_send_more_than_its_forwarding_credit() {
             Request::Store {
                 entries: vec![entry],
                 is_passed_on: false,
+                deployment: None,
             },
         );
     }

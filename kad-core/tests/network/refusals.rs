@@ -27,6 +27,7 @@ fn sent(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Verdict> {
         Request::Store {
             entries,
             is_passed_on: false,
+            deployment: None,
         },
     ) {
         Response::Stored { verdicts, .. } => verdicts,
@@ -84,13 +85,17 @@ fn a_node_accepts_near_records_and_returns_closer_nodes_for_far_records() {
         let key = record.key();
         for (rank, node) in world.closest(key).into_iter().enumerate() {
             let entries = vec![record.clone().into()];
-            let Response::Stored { verdicts, closer } = world.serve(
+            let Response::Stored {
+                verdicts, closer, ..
+            } = world.serve(
                 node,
                 Request::Store {
                     entries,
                     is_passed_on: false,
+                    deployment: None,
                 },
-            ) else {
+            )
+            else {
                 panic!("no answer to a STORE")
             };
             match verdicts[..] {

@@ -365,6 +365,8 @@ impl Simulation {
     /// Makes a node leave, and returns the result of its census.
     pub(crate) fn leave(&mut self, node: u32) -> outcome::ReplicaCensus {
         self.feed(node, Input::SetLeaving { is_leaving: true });
+        self.feed(node, Input::Forget { id: self.id(node) });
+        self.run_for(Duration::from_secs(10));
         self.repair(node)
             .census
             .expect("a leaving node takes a census")

@@ -193,7 +193,13 @@ fn a_peer_that_sends_a_record_every_few_seconds_does_not_hold_up_the_next_repair
                     Request::Ping => node.pong(id),
                     Request::Compare { parts } => {
                         let differences = vec![Difference::Listed(marks.clone()); parts.len()];
-                        node.respond(id, Response::Compared { differences });
+                        node.respond(
+                            id,
+                            Response::Compared {
+                                differences,
+                                responder: None,
+                            },
+                        );
                     }
                     Request::Fetch { .. } => node.respond(
                         id,

@@ -27,7 +27,7 @@ fn every_kind_of_message_is_generated() {
             answered.insert(discriminant(&asked));
         }
     }
-    assert_eq!((requests.len(), responses.len()), (10, 9));
+    assert_eq!((requests.len(), responses.len()), (11, 10));
     assert_eq!(answered, requests);
     assert_eq!(
         questions().iter().map(discriminant).collect::<HashSet<_>>(),

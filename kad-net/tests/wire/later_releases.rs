@@ -67,7 +67,8 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
                     coverage: Coverage::Full,
                     found,
                     next,
-                    closer
+                    closer,
+                    responder: None
                 })
             );
         }

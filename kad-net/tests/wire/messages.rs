@@ -234,7 +234,7 @@ pub(crate) fn request() -> impl Strategy<Value = Request> {
         },
         Request::FindValue(_) => find_value().prop_map(Request::FindValue),
         Request::Store { .. } => {
-            (entries(), any::<bool>()).prop_map(|(entries, is_passed_on)| Request::Store { entries, is_passed_on })
+            (entries(), any::<bool>()).prop_map(|(entries, is_passed_on)| Request::Store { entries, is_passed_on, deployment: None })
         },
         Request::Offer { .. } => vec(offered(), 0..=MAX_RECORDS).prop_map(|entries| Request::Offer { entries }),
         Request::Compare { .. } => parts().prop_map(|parts| Request::Compare { parts }),
@@ -243,8 +243,14 @@ pub(crate) fn request() -> impl Strategy<Value = Request> {
         },
         Request::Space => Just(Request::Space),
         Request::Forget { .. } => id().prop_map(|id| Request::Forget { id }),
+        Request::Roster(_) => payload().prop_map(|message| Request::Roster(roster_message(message))),
         Request::Call(_) => call().prop_map(Request::Call),
     }
+}
+
+fn roster_message(mut bytes: Vec<u8>) -> bytes::Bytes {
+    bytes.truncate(kad_core::protocol::MAX_ROSTER_BYTES);
+    bytes.into()
 }
 
 fn call() -> impl Strategy<Value = Call> {
@@ -434,6 +440,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
                     found,
                     next,
                     closer,
+                    responder: None,
                 },
             )
         });
@@ -458,12 +465,20 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
                 0 => Request::Store {
                     entries,
                     is_passed_on: false,
+                    deployment: None,
                 },
                 _ => Request::Offer {
                     entries: vec![offered; verdicts.len()],
                 },
             };
-            (asked, Response::Stored { verdicts, closer })
+            (
+                asked,
+                Response::Stored {
+                    verdicts,
+                    closer,
+                    responder: None,
+                },
+            )
         });
     let compared =
         vec((segment(), fingerprint(), difference()), 0..=MAX_COMPARED).prop_map(|parts| {
@@ -477,7 +492,10 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
                 .collect();
             (
                 Request::Compare { parts: asked },
-                Response::Compared { differences },
+                Response::Compared {
+                    differences,
+                    responder: None,
+                },
             )
         });
     let fetched = vec(vec(any::<u8>(), 0..200), 0..=MAX_RECORDS).prop_map(|values| {
@@ -509,12 +527,20 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
     let called = (call(), call_answer(), contacts(family)).prop_map(|(call, answer, closer)| {
         (Request::Call(call), Response::Called { answer, closer })
     });
+    let roster = (payload(), contacts(family)).prop_map(|(message, machines)| {
+        let message = roster_message(message);
+        (
+            Request::Roster(message.clone()),
+            Response::Roster { message, machines },
+        )
+    });
     let rejection = prop_oneof![
         Just(Rejection::Unsupported),
         Just(Rejection::Busy),
         Just(Rejection::Malformed),
         Just(Rejection::ClientMode),
         Just(Rejection::StoresNothing),
+        Just(Rejection::OtherCluster),
     ];
     let rejected =
         (request(), rejection).prop_map(|(asked, reason)| (asked, Response::Rejected(reason)));
@@ -526,6 +552,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         (_, Response::Compared { .. }) => compared,
         (_, Response::Fetched { .. }) => fetched,
         (_, Response::Space(_)) => space,
+        (_, Response::Roster { .. }) => roster,
         (_, Response::Called { .. }) => called,
         (_, Response::Rejected(_)) => rejected,
     };

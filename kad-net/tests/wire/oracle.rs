@@ -153,6 +153,7 @@ fn rejection(rejection: Rejection) -> u8 {
         Rejection::Malformed => 2,
         Rejection::ClientMode => 3,
         Rejection::StoresNothing => 4,
+        Rejection::OtherCluster => 5,
         _ => 0,
     }
 }
@@ -189,7 +190,7 @@ proptest! {
             Request::FindValue(find) => {
                 oracle!(&frame, (FindValueBody, Extensions), (find_value(find), none()));
             }
-            Request::Store { entries, is_passed_on } => {
+            Request::Store { entries, is_passed_on, .. } => {
                 prop_assert_eq!(frame[2], u8::from(*is_passed_on) * 2);
                 let entries = entries
                     .iter()
@@ -218,6 +219,7 @@ proptest! {
             }
             Request::Space => oracle!(&frame, Extensions, none()),
             Request::Forget { id } => oracle!(&frame, ([u8; 32], Extensions), (id.to_bytes(), none())),
+            Request::Roster(message) => oracle!(&frame, (Vec<u8>, Extensions), (message.to_vec(), none())),
             Request::Call(call) => {
                 let key = call.key.map(kad_core::Key::to_bytes);
                 let protocol = call.protocol.clone().into_bytes();
@@ -239,7 +241,7 @@ proptest! {
                 let extensions = peer_record.iter().map(|peer_record| (1, peer_record.as_bytes().to_vec())).collect();
                 oracle!(&frame, (Contacts<V4>, Extensions), (contacts(closer, v4), extensions));
             }
-            Response::Values { found, next, closer, coverage } => {
+            Response::Values { found, next, closer, coverage, .. } => {
                 prop_assert_eq!(super::messages::COVERAGES[usize::from(frame[2] / 2)], *coverage);
                 let next = next.map(kad_core::Subkey::to_bytes);
                 let closer = contacts(closer, v4);
@@ -266,7 +268,7 @@ proptest! {
                     );
                 }
             }
-            Response::Compared { differences } => {
+            Response::Compared { differences, .. } => {
                 // Their forms differ in shape, so they are written one by one.
                 let mut bytes = written!(&(differences.len() as u64));
                 for difference in differences {
@@ -284,13 +286,16 @@ proptest! {
                 let records = records.iter().map(record).collect();
                 oracle!(&frame, (Vec<WireRecord>, Extensions), (records, none()));
             }
-            Response::Stored { verdicts, closer } => {
+            Response::Stored { verdicts, closer, .. } => {
                 let verdicts = verdicts.iter().map(verdict).collect();
                 oracle!(
                     &frame,
                     (Vec<(u8, u64)>, Contacts<V4>, Extensions),
                     (verdicts, contacts(closer, v4), none())
                 );
+            }
+            Response::Roster { message, machines } => {
+                oracle!(&frame, (Vec<u8>, Contacts<V4>, Extensions), (message.to_vec(), contacts(machines, v4), none()));
             }
             Response::Called { answer, closer } => {
                 let (status, payload) = call_answer(answer);

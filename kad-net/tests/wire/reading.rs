@@ -42,14 +42,16 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
     let response = codec().decode_response(NOW, frame.clone(), asked).ok()?;
     let memory = match &response {
         Response::Pong { .. } | Response::Space(_) | Response::Rejected(_) => 0,
-        Response::Nodes { closer, .. } | Response::Called { closer, .. } => {
-            closer.capacity() * size_of::<Contact<Sockets>>()
-        }
+        Response::Nodes { closer, .. }
+        | Response::Called { closer, .. }
+        | Response::Roster {
+            machines: closer, ..
+        } => closer.capacity() * size_of::<Contact<Sockets>>(),
         Response::Values { found, closer, .. } => {
             found.capacity() * size_of::<Found>()
                 + closer.capacity() * size_of::<Contact<Sockets>>()
         }
-        Response::Compared { differences } => {
+        Response::Compared { differences, .. } => {
             let marks = differences.iter().map(|difference| match difference {
                 Difference::Listed(marks) => marks.capacity() * size_of::<u128>(),
                 Difference::Same | Difference::UnknownKind | Difference::Parts(_) => 0,
@@ -57,7 +59,9 @@ pub(crate) fn try_answer(frame: &Bytes, asked: &Request) -> Option<Response<Sock
             marks.sum::<usize>()
         }
         Response::Fetched { records } => records.capacity() * size_of::<Record>(),
-        Response::Stored { verdicts, closer } => {
+        Response::Stored {
+            verdicts, closer, ..
+        } => {
             verdicts.capacity() * size_of::<Verdict>()
                 + closer.capacity() * size_of::<Contact<Sockets>>()
         }
@@ -106,7 +110,7 @@ pub(crate) fn try_nat_answer(frame: &Bytes, asked: &NatRequest) -> Option<NatRes
 }
 
 /// One request of each kind, as what was asked.
-pub(crate) fn questions() -> [Request; 11] {
+pub(crate) fn questions() -> [Request; 12] {
     let find = FindValue {
         key: Key::default(),
         kind: Kind::Provider,
@@ -129,6 +133,7 @@ pub(crate) fn questions() -> [Request; 11] {
         Request::Store {
             entries: Vec::new(),
             is_passed_on: false,
+            deployment: None,
         },
         Request::Offer {
             entries: Vec::new(),
@@ -141,6 +146,7 @@ pub(crate) fn questions() -> [Request; 11] {
             marks: vec![0],
         },
         Request::Space,
+        Request::Roster(Bytes::new()),
         Request::Forget {
             id: Key::default().to_node_id(),
         },

@@ -39,6 +39,7 @@ fn values(found: Vec<Found>, next: Option<kad_core::Subkey>) -> Response<Sockets
         found,
         next,
         closer,
+        responder: None,
     }
 }
 

@@ -56,6 +56,7 @@ fn the_largest_messages_fit_into_a_frame() {
         found: vec![Found::Record(record.clone())],
         next: Some(Subkey::from_bytes([0xff; 32])),
         closer: widest_contacts(MAX_CLOSER),
+        responder: None,
     };
     let frame = codec().encode_response(NOW, &values).unwrap();
     assert_eq!(codec().decode_response(NOW, frame, &asked), Ok(values));
@@ -68,6 +69,7 @@ fn the_largest_messages_fit_into_a_frame() {
             expected: Some(u64::MAX),
         }],
         is_passed_on: false,
+        deployment: None,
     };
     let frame = codec().encode_request(NOW, true, &store).unwrap();
     assert_eq!(codec().decode_request(NOW, frame).unwrap().request, store);
@@ -98,7 +100,11 @@ fn messages_that_exceed_the_limits_of_the_core_are_not_encoded() {
     let verdicts = vec![Verdict::Stored; MAX_RECORDS + 1];
     let closer = Vec::new();
     assert_eq!(
-        encode(&Response::Stored { verdicts, closer }),
+        encode(&Response::Stored {
+            verdicts,
+            closer,
+            responder: None
+        }),
         EncodeError::TooManyElements("verdicts")
     );
 
@@ -109,6 +115,7 @@ fn messages_that_exceed_the_limits_of_the_core_are_not_encoded() {
             &Request::Store {
                 entries,
                 is_passed_on: false,
+                deployment: None,
             },
         )
     };
@@ -142,6 +149,7 @@ fn records_share_the_memory_of_their_frame() {
             expected: None,
         }],
         is_passed_on: false,
+        deployment: None,
     };
     let frame = codec().encode_request(NOW, false, &store).unwrap();
     let memory = frame.as_ptr_range();
@@ -163,6 +171,7 @@ fn an_immutable_record_is_sent_with_its_remaining_ttl() {
             expected: None,
         }],
         is_passed_on: false,
+        deployment: None,
     };
     let later = NOW + std::time::Duration::from_secs(3600);
     // It is passed on an hour later, to a node whose clock is a year ahead.
@@ -196,6 +205,7 @@ fn a_record_that_has_just_expired_is_left_out_of_a_response() {
         found: vec![Found::Record(record)],
         next: None,
         closer: Vec::new(),
+        responder: None,
     };
     let ended = NOW + LONGEST;
     let frame = codec().encode_response(ended, &values).unwrap();

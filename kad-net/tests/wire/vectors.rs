@@ -282,6 +282,7 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
             Request::Store {
                 entries,
                 is_passed_on: false,
+                deployment: None,
             },
         ),
         (
@@ -290,6 +291,7 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
             Request::Store {
                 entries: vec![entry(immutable(), None)],
                 is_passed_on: true,
+                deployment: None,
             },
         ),
         ("call", false, call(None)),
@@ -337,11 +339,13 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         found,
         next,
         closer,
+        responder: None,
     };
     let target = immutable_key(Content::PLAIN, b"hello");
     let store = |count| Request::Store {
         entries: vec![entry(immutable(), None); count],
         is_passed_on: false,
+        deployment: None,
     };
     let verdicts = vec![
         Verdict::Stored,
@@ -432,6 +436,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
                 next: None,
                 coverage: Coverage::Partial,
                 closer: Vec::new(),
+                responder: None,
             },
         ),
         (
@@ -445,6 +450,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             Response::Stored {
                 verdicts,
                 closer: closer(),
+                responder: None,
             },
         ),
         (
@@ -455,6 +461,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
                     Difference::Same,
                     Difference::Listed(vec![immutable().as_raw().mark()]),
                 ],
+                responder: None,
             },
         ),
         (
@@ -468,6 +475,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
                     parts[9] = fingerprint(&[immutable()]);
                     Box::new(parts)
                 })],
+                responder: None,
             },
         ),
         (
@@ -483,6 +491,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             },
             Response::Compared {
                 differences: vec![Difference::UnknownKind],
+                responder: None,
             },
         ),
         (

@@ -95,6 +95,8 @@ pub struct Builder {
     relay: bool,
     stores: bool,
     is_temporary: bool,
+    pub(crate) promotion_delay: Option<std::time::Duration>,
+    founders: Option<usize>,
     /// Whether the previous start in the data directory was not standalone.
     has_had_network: bool,
     types: RecordTypes,
@@ -148,6 +150,8 @@ impl Default for Builder {
             relay: true,
             stores: true,
             is_temporary: false,
+            promotion_delay: None,
+            founders: None,
             has_had_network: false,
             types: RecordTypes::default(),
             duplicate_type: None,
@@ -375,6 +379,24 @@ impl Builder {
     #[must_use]
     pub fn temporary(mut self, is_temporary: bool) -> Self {
         self.is_temporary = is_temporary;
+        self
+    }
+
+    /// The uptime after which this node becomes a voter of a [cluster](crate::cluster) that already has
+    /// three voters. Default 10 min, so that short jobs never count for quorums; zero for a member, and
+    /// in a test network.
+    #[must_use]
+    pub fn promotion_delay(mut self, delay: std::time::Duration) -> Self {
+        self.promotion_delay = Some(delay);
+        self
+    }
+
+    /// The fewest storing nodes, this node included, that found a [cluster](crate::cluster). Default 3 if
+    /// a bootstrap node is a DNS name, or if the node relies on discovery; otherwise 1. All bootstrap
+    /// nodes have to answer in any case.
+    #[must_use]
+    pub fn founders(mut self, count: usize) -> Self {
+        self.founders = Some(count);
         self
     }
 

@@ -107,11 +107,13 @@ pub use kad_core::{
 };
 pub use kad_net::quic::{NodeAddress, Protocol};
 
-/// The storing nodes of a network, and how a node leaves: the types of [`Node::cluster`].
+/// The storing nodes of a network, the roster of a cluster, and how a node leaves: the types of
+/// [`Node::cluster`].
 pub mod cluster {
+    pub use kad_core::cluster::{DeploymentId, MAX_MACHINES, MachineRole, MachineStatus};
     pub use kad_core::replication::StoringNode;
 
-    pub use crate::node::{Cluster, ForgetError, LeaveError, LeaveProgress};
+    pub use crate::node::{Cluster, ForgetError, LeaveError, LeaveProgress, RecoverError, Roster};
 }
 
 /// Counters, health and traces: the types of [`Node::diagnostics`].

@@ -23,6 +23,7 @@ mod query;
 mod readiness;
 mod records;
 mod results;
+mod roster;
 mod set_aside;
 mod signed;
 mod survey;
@@ -72,6 +73,7 @@ pub use self::records::topic_key;
 pub use self::results::{
     Closest, Pair, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
 };
+pub use self::roster::{RecoverError, Roster};
 pub use self::set_aside::{SetAside, SetAsideRecord};
 pub(super) use self::typed::CatchPanics;
 pub use self::watch::Change;
@@ -314,21 +316,23 @@ impl Node {
         self.inner.join.borrow().clone()
     }
 
-    /// Waits until the node has joined.
+    /// Waits until the node has joined. A new machine of a cluster then waits up to 2 s for its vote, if
+    /// that is due.
     ///
     /// # Errors
     /// If an attempt failed, with the error of each bootstrap node, or if no node is known. The
     /// node retries by itself, so a caller can wait again.
     pub async fn joined(&self) -> Result<(), JoinError> {
         let mut join = self.inner.join.clone();
-        match join
-            .wait_for(|state| *state != JoinState::Joining)
-            .await
-            .as_deref()
-        {
-            Ok(JoinState::Joined) => Ok(()),
+        let state = join.wait_for(|state| *state != JoinState::Joining).await;
+        let state = state.map(|state| state.clone());
+        match state {
+            Ok(JoinState::Joined) => {
+                let settled = self.wait_until_settled(roster::JOIN_TIMEOUT).await;
+                settled.map_err(|_| JoinError::Stopped)
+            }
             Ok(JoinState::Alone) => Err(JoinError::NoBootstrapNodes),
-            Ok(JoinState::Failed(error)) => Err(error.clone()),
+            Ok(JoinState::Failed(error)) => Err(error),
             Ok(JoinState::Joining) | Err(_) => Err(JoinError::Stopped),
         }
     }

@@ -102,10 +102,6 @@ pub enum PeerErrorKind {
     /// The address belongs to this node.
     #[error("it is this node itself")]
     ThisNode,
-    /// The address belongs to this absent machine of the cluster, but a node of another cluster
-    /// answers there.
-    #[error("a node of another cluster answers there, in place of node {0}")]
-    OtherCluster(NodeId),
     /// The address is link-local in IPv6. Peers could not pass it on, as it needs an interface.
     #[error("a link-local IPv6 address cannot be dialled")]
     LinkLocal,

@@ -281,6 +281,20 @@ impl Storage {
         self.submit(Write::Removal, change).await.await
     }
 
+    /// Queues a change of the store, or a read that has to see all earlier changes. Returns false if the
+    /// queue is full.
+    pub(super) fn run(
+        &self,
+        work: impl FnOnce(&mut kad_store::Store) -> Result<StoreReply, StoreError> + Send + 'static,
+        done: impl FnOnce(StoreReply) + Send + 'static,
+    ) -> bool {
+        self.send(Write::new(
+            Prefetch::default(),
+            |writer| Ok(work(&mut writer.store)?),
+            done,
+        ))
+    }
+
     /// Replaces a row if it differs, without waiting for the result.
     pub(super) fn save_row(&self, key: String, value: Vec<u8>) {
         let update = |meta: &mut Meta<'_>| {

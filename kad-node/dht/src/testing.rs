@@ -436,6 +436,7 @@ impl Network {
         drop(starting);
         // A node that cannot join keeps trying.
         let _ = node.joined().await;
+        let _ = node.wait_until_settled(Duration::from_secs(10)).await;
         Ok(node)
     }
 
@@ -451,6 +452,7 @@ impl Network {
             .builder
             .with_environment(Environment::new(entry.machine))
             .store(entry.disk);
+        builder.promotion_delay.get_or_insert(Duration::ZERO);
         if !builder.has_bootstrap_nodes() {
             for address in default_bootstrap {
                 builder = builder.bootstrap(address);

@@ -168,6 +168,9 @@ impl From<NodeError> for Problem {
             NodeError::Query(QueryError::NoContacts) => {
                 problem(Code::NoPeers).with_hint("'kad-node status' says how to get peers")
             }
+            NodeError::Query(QueryError::NoRoster) => problem(Code::NoPeers).with_hint(
+                "'kad-node status' says what the node waits for; all nodes need the same --network-kind",
+            ),
             NodeError::Query(QueryError::TooMany | QueryError::StillJoining)
             | NodeError::NotLeased
             | NodeError::Undecided
@@ -268,7 +271,7 @@ impl From<PairsError> for Problem {
         match error {
             // Like a watch, a list takes no quorum.
             PairsError::Node(error) => Self::of_watch(error),
-            PairsError::Unanswered { .. } | PairsError::Full { .. } => {
+            PairsError::Unanswered { .. } => {
                 Self::new(Code::QuorumNotMet, error).with_hint(remedy(Reason::Unreachable))
             }
             PairsError::NotRepaired { .. } => Self::new(Code::Conflict, error)
@@ -342,9 +345,6 @@ fn peer_remedy(kind: &PeerErrorKind) -> &'static str {
             "if that node has a new key, change or leave out the id in --bootstrap"
         }
         PeerErrorKind::ThisNode => "start a second node, or give another node with --bootstrap",
-        PeerErrorKind::OtherCluster(_) => {
-            "change the address in --bootstrap; to join that cluster, run 'kad-node admin forget ID'"
-        }
         PeerErrorKind::Transport(error) if !kind.is_unanswered() => {
             match (error.downcast_ref(), error.downcast_ref()) {
                 (Some(QuicError::OtherNetwork), _) => {
@@ -575,9 +575,11 @@ const fn remedy(reason: Reason) -> &'static str {
         }
         Reason::Failing => "try again, or see 'kad-node status' on the failing nodes",
         Reason::Unreachable => {
-            "check this machine's connection, and start the unreachable nodes; in a cluster, run \
-             'kad-node admin forget ID' (among members: 'member revoke NAME') for a node that is gone \
-             for good"
+            "check this machine's connection, and start the unreachable nodes; if the majority of a \
+             cluster is gone for good, run 'kad-node admin recover'"
+        }
+        Reason::CannotVote => {
+            "try again; if this lasts, 'kad-node status' on these nodes says what they wait for"
         }
         Reason::PeersLost => "check this machine's connection, and that its peers are running",
         Reason::NotJoined => "check that the bootstrap nodes are running",

@@ -24,6 +24,8 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     DroppedDamaged,
     DroppedTombstones,
     Forgotten,
+    RecoveredRoster,
+    Rejoined,
     Forwarded,
     Forwarding,
     GetOutcome,
@@ -104,6 +106,9 @@ fn operations() -> Vec<Operation> {
 
         op("post /v1/leave", "leave", "Hand all records over to the other nodes, and stop")
             .query::<LeaveQuery>().json::<Left>(200),
+        op("post /v1/roster/recover", "recover", "Continue a cluster whose majority is lost for good")
+            .query::<RosterRecoveryQuery>().json::<RecoveredRoster>(200),
+        op("post /v1/roster/rejoin", "rejoin", "Let a node that has left its cluster be a machine again").json::<Rejoined>(200),
         op("get /v1/events", "watchNode", "Events: status (Status), peers (Peers), pin (PinChange), leaving (Leaving)")
             .events(),
 

@@ -17,6 +17,7 @@ mod pairs;
 mod pins;
 mod providers;
 mod records;
+mod roster;
 mod services;
 mod set_aside;
 mod tunnels;
@@ -73,6 +74,8 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/members", get(members::list))
         .route("/v1/members/{member}", get(members::get).post(members::add).delete(members::revoke))
         .route("/v1/leave", post(node::leave))
+        .route("/v1/roster/recover", post(roster::recover))
+        .route("/v1/roster/rejoin", post(roster::rejoin))
         .route("/v1/events", get(node::events))
         .route("/v1/files/{*path}", get(files::get))
         .route("/v1/links/{*path}", post(browsers::create_link))

@@ -3,6 +3,7 @@
 mod health;
 mod network;
 mod recent;
+pub(super) mod roster;
 mod set_aside;
 
 use bytesize::ByteSize;
@@ -58,6 +59,7 @@ impl Api {
             warnings: [
                 self.warnings(&health, &stats),
                 network::warnings(node, options).await?,
+                roster::warnings(node).await?,
                 Vec::from_iter(set_aside::warning(node).await),
             ]
             .concat(),
@@ -74,6 +76,7 @@ impl Api {
                 crate::NetworkKind::Private => NetworkKind::Private,
                 crate::NetworkKind::Open => NetworkKind::Open,
             },
+            roster: roster::describe(node).await?,
             standalone: node.diagnostics().is_standalone(),
             addresses,
             ignored_addresses: ignored.collect(),

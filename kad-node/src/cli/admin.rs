@@ -5,6 +5,7 @@ mod damaged;
 mod key;
 mod lease;
 mod leave;
+mod roster;
 mod set_aside;
 mod store;
 pub(crate) mod token;
@@ -59,6 +60,10 @@ are up. Their leases end, and an older version of such a record may return.")]
     Leave(leave::LeaveArgs),
     /// Stop counting a machine that is gone for good
     Forget(leave::ForgetArgs),
+    /// Continue a cluster whose majority is lost for good
+    Recover(roster::RecoverArgs),
+    /// Let a node that has left its cluster be a machine again
+    Rejoin(roster::RejoinArgs),
     /// Copy a store to or from PostgreSQL, or sweep its bucket
     #[command(subcommand)]
     Store(store::Command),
@@ -85,6 +90,8 @@ pub(crate) async fn execute(command: Command) -> CommandResult {
         Command::Lease(command) => interruptible(lease::execute(command)).await,
         Command::SetAside(command) => interruptible(set_aside::execute(command)).await,
         Command::Leave(args) => interruptible(leave::leave(args)).await,
+        Command::Recover(args) => interruptible(roster::recover(args)).await,
+        Command::Rejoin(args) => interruptible(roster::rejoin(args)).await,
         Command::Forget(args) => interruptible(leave::forget(args)).await,
         Command::Store(command) => interruptible(store::execute(command)).await,
         // A crawl handles signals itself, as it prints its partial result.

@@ -66,6 +66,7 @@ pub(crate) struct Settings {
     pub(crate) join: Option<PathBuf>,
     pub(crate) network_kind: Option<KindSetting>,
     pub(crate) replication_factor: Option<usize>,
+    founders: Option<usize>,
     #[serde(
         serialize_with = "values::optional_text",
         deserialize_with = "values::parity"
@@ -148,6 +149,7 @@ impl Default for Settings {
             join: None,
             network_kind: None,
             replication_factor: None,
+            founders: None,
             parity: None,
             membership: None,
             standalone_key: None,
@@ -317,6 +319,11 @@ struct IntervalsTable {
         deserialize_with = "values::duration"
     )]
     republish: Duration,
+    #[serde(
+        serialize_with = "values::duration_text",
+        deserialize_with = "values::duration"
+    )]
+    promotion: Duration,
 }
 
 impl Default for IntervalsTable {
@@ -326,6 +333,7 @@ impl Default for IntervalsTable {
             refresh: core.refresh_interval,
             repair: core.repair_interval,
             republish: core.republish_interval,
+            promotion: core.promotion_delay,
         }
     }
 }
@@ -462,6 +470,13 @@ impl Settings {
             .max_subkeys(self.limits.providers_per_key);
         if let Some(kind) = self.network_kind {
             builder = builder.network_kind(kind.into());
+        }
+        if let Some(count) = self.founders {
+            builder = builder.founders(count);
+        }
+        // A member has another default.
+        if self.intervals.promotion != core.promotion_delay {
+            builder = builder.promotion_delay(self.intervals.promotion);
         }
         if self.allow_private_addresses {
             builder = builder.scope(Scope::Any);

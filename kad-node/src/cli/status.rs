@@ -7,7 +7,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 
 use crate::api::types::{
-    Alive, Code, HealthState, NetworkKind, Peers, Status, Storage, SubnetFigure, TopSubnets,
+    Alive, Code, HealthState, Machine, NetworkKind, Peers, Status, Storage, SubnetFigure,
+    TopSubnets,
 };
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
@@ -138,7 +139,7 @@ fn describe(status: &Status) -> String {
                 "cluster: standalone, so only the commands of this machine use it"
             }
             NetworkKind::Cluster => {
-                "cluster: peers are a fixed set of machines, and may use all the space"
+                "cluster: the voters of its roster hold the records, and peers may use all the space"
             }
             NetworkKind::Private => "private: peers come and go, and may use all the space",
             NetworkKind::Open => {
@@ -187,6 +188,16 @@ fn describe(status: &Status) -> String {
         ),
     );
 
+    if let Some(roster) = status.roster.as_ref().filter(|_| !status.standalone) {
+        text.fields(
+            "roster",
+            roster
+                .machines
+                .iter()
+                .map(|machine| describe_machine(machine, &status.id)),
+        );
+    }
+
     let [sent, received] = [status.bytes_sent, status.bytes_received].map(DecimalBytes);
     text.field("traffic", format!("{sent} sent, {received} received"));
     if status.network_kind == NetworkKind::Open {
@@ -209,6 +220,19 @@ fn describe(status: &Status) -> String {
     );
 
     text.to_string()
+}
+
+fn describe_machine(machine: &Machine, own_id: &str) -> String {
+    let place = match &machine.address {
+        Some(address) => format!(" at {address}"),
+        None if machine.id == own_id => " (this node)".to_owned(),
+        None => String::new(),
+    };
+    let absence = machine.absent_s.map_or_else(String::new, |seconds| {
+        format!(", absent for {}", format::duration(seconds))
+    });
+    let name = machine.name.as_ref().unwrap_or(&machine.id);
+    format!("{name}{place}: {}{absence}", machine.role)
 }
 
 /// One line for each list that has a subnet.

@@ -65,6 +65,7 @@ fn store(criterion: &mut Criterion) {
         let request = Request::Store {
             entries,
             is_passed_on: false,
+            deployment: None,
         };
         let frame = codec
             .encode_request(NOW, false, &request)

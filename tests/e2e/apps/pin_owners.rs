@@ -101,15 +101,12 @@ fn a_member_that_is_partitioned_for_weeks_still_counts_as_a_missing_replica() {
 #[test]
 fn a_new_member_counts_a_machine_that_was_down_when_it_joined() {
     testing::run(1, async |network| {
-        let [a, b] = family(&network, ["a", "b"]).await;
+        let [a, b, _c] = family(&network, ["a", "b", "c"]).await;
         network.crash(&b.node).await;
         let new = Machine::start(&network, "new", 0).await;
         network.sleep(MINUTE).await;
-        let (stored, _) = new.put_version(&content(0)).await.unwrap();
-        assert_eq!(
-            (stored.replicas.replicas, stored.replicas.replication_factor),
-            (2, 3)
-        );
+        new.put_version(&content(0)).await.unwrap();
+        assert_eq!(new.node.cluster().storing_nodes().await.unwrap().len(), 3);
         assert!(!new.is_healthy().await);
 
         // A machine that comes and goes does not hide the machine that is down.
@@ -119,20 +116,14 @@ fn a_new_member_counts_a_machine_that_was_down_when_it_joined() {
         let revocation = members.revoke_now(&authority(), &visitor.name.into()).await;
         revocation.unwrap();
         network.sleep(2 * MINUTE).await;
-        let (stored, _) = new.put_version(&content(1)).await.unwrap();
-        assert_eq!(
-            (stored.replicas.replicas, stored.replicas.replication_factor),
-            (2, 3)
-        );
+        new.put_version(&content(1)).await.unwrap();
+        assert_eq!(new.node.cluster().storing_nodes().await.unwrap().len(), 3);
 
         let revocation = members.revoke_now(&authority(), &b.name.into()).await;
         revocation.unwrap();
         network.sleep(MINUTE).await;
-        let (stored, _) = new.put_version(&content(2)).await.unwrap();
-        assert_eq!(
-            (stored.replicas.replicas, stored.replicas.replication_factor),
-            (2, 2)
-        );
+        new.put_version(&content(2)).await.unwrap();
+        assert_eq!(new.node.cluster().storing_nodes().await.unwrap().len(), 2);
         assert!(new.is_healthy().await);
     });
 }
@@ -140,7 +131,7 @@ fn a_new_member_counts_a_machine_that_was_down_when_it_joined() {
 #[test]
 fn two_new_members_stop_counting_a_revoked_machine_that_they_have_never_met() {
     testing::run(1, async |network| {
-        let [a, b] = family(&network, ["a", "b"]).await;
+        let [a, b, _e] = family(&network, ["a", "b", "e"]).await;
         network.crash(&b.node).await;
         let new = [
             Machine::start(&network, "c", 0).await,

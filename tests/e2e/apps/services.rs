@@ -99,7 +99,9 @@ async fn a_name_stays_with_its_owner_until_that_member_is_revoked() {
 #[tokio::test]
 async fn a_name_claimed_on_both_sides_of_a_partition_is_ambiguous() {
     let [home] = network(["home"]).await;
-    let [office] = network(["office"]).await;
+    // The second member waits for a roster, instead of founding a cluster of its own.
+    let office = builder(join_file("office", true), &[]).founders(2);
+    let office = office.spawn_app().await.unwrap();
     let web = echoing_web().await;
     let both = [home, office];
     for node in &both {

@@ -151,6 +151,14 @@ async fn pins_and_names_outlive_their_author_and_all_ttls_without_a_full_copy() 
     machines.waits_for_slow_members = true;
     let large = noise(0, 70 * CHUNK);
     let nodes = machines.start(["a", "b", "c", "d", "e"], &[]).await;
+    for node in &nodes {
+        eventually("all members are voters", async || {
+            let machines = node.cluster().roster().await.unwrap().unwrap().machines;
+            let is_voter = |role| role == kad_node::cluster::MachineRole::Voter;
+            machines.len() == 5 && machines.iter().all(|machine| is_voter(machine.role))
+        })
+        .await;
+    }
     let file = put(&nodes[0], "large", &large).await;
     let version = put_version(&nodes[0], None, 1).await;
     let expiring = nodes[0]
@@ -385,7 +393,7 @@ async fn a_chunk_that_has_lost_all_its_holders_degrades_the_remaining_members() 
     let file = put(&a, "large", &noise(0, 40 * CHUNK)).await;
     let gone = b.id();
     stop([b]).await;
-    a.cluster().forget(gone).await.unwrap();
+    assert_eq!(a.cluster().recover().await.unwrap(), [gone]);
 
     let is_lost = |problem: &HealthProblem| {
         matches!(

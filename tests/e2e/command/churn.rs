@@ -86,7 +86,7 @@ struct Network {
 
 impl Network {
     fn new() -> Self {
-        let mut machines = Machines::with_config(K, CONFIG, 3);
+        let mut machines = Machines::with_config("private", K, CONFIG, 3);
         for _ in 0..DAEMONS {
             machines.add(None);
         }

@@ -105,6 +105,7 @@ async fn an_endless_file_is_refused_before_anything_is_written() {
                 expected: None,
             }],
             is_passed_on: false,
+            deployment: None,
         };
         let stored = answer_to(&peer, &target(&daemon), frame(&store), &store).await;
         assert!(

@@ -99,12 +99,12 @@ pub(crate) struct Machines {
 }
 
 impl Machines {
-    fn new() -> Self {
+    fn new(kind: &str) -> Self {
         Self {
             all: Vec::new(),
             acknowledged: Vec::new(),
             directory: tempfile::tempdir().unwrap(),
-            options: vec!["--network-kind=cluster".to_owned()],
+            options: vec![format!("--network-kind={kind}")],
             parameters: Parameters::default(),
             bootstrap_nodes: usize::MAX,
             subnet: None,
@@ -113,26 +113,32 @@ impl Machines {
         }
     }
 
-    /// An empty network with this `k` and further lines of the config file. Each start of a machine
+    /// An empty network of this kind, with this `k` and further lines of the config file. Each start of a machine
     /// takes a free port, and gets the first `bootstrap_nodes` running machines.
-    pub(crate) fn with_config(k: u16, config: &str, bootstrap_nodes: usize) -> Self {
-        let mut machines = Self::new();
-        let file = machines.directory().join("kad-node.toml");
-        fs::write(&file, format!("parameters.k = {k}\n{config}")).unwrap();
-        machines.options.push(format!("--config={}", path(&file)));
+    pub(crate) fn with_config(kind: &str, k: u16, config: &str, bootstrap_nodes: usize) -> Self {
+        let mut machines = Self::new(kind);
+        machines.configure(&format!("parameters.k = {k}\n{config}"));
         machines.parameters.k = k;
         machines.bootstrap_nodes = bootstrap_nodes;
         machines
     }
 
-    /// Starts a machine with a fixed address for each limit, and waits until they know each other.
+    fn configure(&mut self, config: &str) {
+        let file = self.directory().join("kad-node.toml");
+        fs::write(&file, config).unwrap();
+        self.options.push(format!("--config={}", path(&file)));
+    }
+
+    /// Starts a machine with a fixed address for each limit, and waits until all are voters.
     pub(crate) fn start(limits: &[Option<u64>]) -> Self {
         static SUBNETS: AtomicU8 = AtomicU8::new(1);
-        let mut machines = Self::new();
+        let mut machines = Self::new("cluster");
+        machines.configure("intervals.promotion = '1s'");
         machines.subnet = Some(SUBNETS.fetch_add(1, Ordering::Relaxed));
         for limit in limits {
             machines.add(*limit);
         }
+        machines.wait_until_all_vote();
         // A single node is never healthy.
         if limits.len() > 1 {
             machines.wait_until_healthy();
@@ -214,6 +220,14 @@ impl Machines {
 
     pub(crate) fn running(&self) -> impl Iterator<Item = &Machine> {
         self.all.iter().filter(|machine| machine.daemon.is_some())
+    }
+
+    /// Waits until each running machine knows that all running machines are voters.
+    pub(crate) fn wait_until_all_vote(&self) {
+        let ids = Vec::from_iter(self.running().map(|machine| machine.id.as_str()));
+        for machine in self.running() {
+            machine.daemon.as_ref().unwrap().wait_for_voters(&ids);
+        }
     }
 
     /// Waits until all running machines are healthy in one round of checks.

@@ -282,6 +282,9 @@ fn the_first_member_on_an_empty_disk_accepts_no_version_before_it_has_met_a_memb
     assert_eq!(listed.last_json()["pins"], serde_json::json!([]));
     server.stop(Signal::SIGTERM);
     let server = Daemon::start_in(&data, &[&home.bootstrap()]);
+    // One of two voters is no majority.
+    home.run(&["admin", "recover"]).text();
+    server.wait_for_voters(&[&server.id, &home.id]);
     assert_eq!(server.put(b"new", &["--name=docs"])["version"], 2);
 }
 

@@ -353,6 +353,18 @@ impl Daemon {
         self.wait_for_log(&format!("contact added id={id}"));
     }
 
+    /// Waits until the roster of this node has these voters.
+    pub(crate) fn wait_for_voters(&self, ids: &[&str]) {
+        until("the machines are voters", || {
+            let status = self.run(&["status", "--json"]).last_json();
+            let machines = status["roster"]["machines"].as_array();
+            let voters = machines.into_iter().flatten().filter(|machine| {
+                machine["role"] == "voter" && ids.iter().any(|id| machine["id"] == *id)
+            });
+            voters.count() == ids.len()
+        });
+    }
+
     /// Lines logged so far that contain this.
     pub(crate) fn logged(&mut self, what: &str) -> Vec<&str> {
         self.log.extend(self.stderr.try_iter());

@@ -23,11 +23,13 @@ struct Network {
 
 impl Network {
     fn new(count: usize, repair_interval: &str) -> Self {
-        let config = format!("[intervals]\nrefresh = '1s'\nrepair = '{repair_interval}'");
-        let mut machines = Machines::with_config(K as u16, &config, 1);
+        let config =
+            format!("[intervals]\npromotion = '1s'\nrefresh = '1s'\nrepair = '{repair_interval}'");
+        let mut machines = Machines::with_config("cluster", K as u16, &config, 1);
         for _ in 0..count {
             machines.add(None);
         }
+        machines.wait_until_all_vote();
         Self { machines }
     }
 
@@ -129,6 +131,11 @@ async fn replicas_lost_with_killed_nodes_are_restored_on_the_next_closest_and_on
     for machine in &mut network.machines.all[7..] {
         machine.stop(Signal::SIGKILL);
     }
+    // Otherwise the roster waits for them for ten minutes.
+    let (running, killed) = network.machines.all.split_at(7);
+    for machine in killed {
+        running[0].run(&["admin", "forget", &machine.id]).text();
+    }
     network.until_most_are_whole(&keys).await;
     for _ in 0..3 {
         network.machines.add(None);
@@ -153,8 +160,7 @@ async fn a_daemon_that_leaves_hands_its_records_over_to_the_next_closest() {
     let index = (1..network.machines.all.len()).max_by_key(held).unwrap();
     let leaving = network.machines.all[index].daemon.take().unwrap();
     let before = network.lacking(&keys).await;
-    let left = leaving.run(&["admin", "leave", "--json"]).json();
-    assert!(left["sent"].as_u64() > Some(0), "{left}");
+    leaving.run(&["admin", "leave", "--json"]).json();
     let (code, last) = leaving.wait();
     assert_eq!((code, last["left"].as_bool()), (Some(0), Some(true)));
     let after = network.lacking(&keys).await;

@@ -146,6 +146,8 @@ fn leaving_fails_without_space_and_two_nodes_can_leave_concurrently() {
 
     machines.all[1].daemon = None;
     machines.boot(1);
+    machines.all[1].run(&["admin", "rejoin"]).text();
+    machines.wait_until_all_vote();
     machines.wait_until_healthy();
     machines.restart_with(2, LARGE);
     let leaving = [0, 1].map(|index| machines.all[index].spawn(&["admin", "leave", "--json"]));
@@ -208,8 +210,8 @@ fn a_node_that_leaves_says_that_its_pins_and_leases_are_no_longer_republished() 
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
-fn machines_that_are_down_count_until_they_are_forgotten() {
-    let mut machines = Machines::start(&[LARGE; 4]);
+fn machines_that_are_down_count_until_they_are_forgotten_or_given_up() {
+    let mut machines = Machines::start(&[LARGE; 5]);
     let ids: Vec<String> = machines
         .all
         .iter()
@@ -222,29 +224,25 @@ fn machines_that_are_down_count_until_they_are_forgotten() {
         error.contains("still answers") && error.contains("kad-node admin leave"),
         "{error}"
     );
+    machines.all[4].stop(Signal::SIGTERM);
+    let status = machines.all[0].status();
+    assert_eq!(status["health"], "degraded");
+    let advice = format!("kad-node admin forget {}", ids[4]);
+    assert!(status["problems"].to_string().contains(&advice), "{status}");
+    let forgotten = machines.all[0].run(&["admin", "forget", "--json", &ids[4]]);
+    assert_eq!(forgotten.json()["notified"], 3);
+    machines.wait_until_healthy();
+
     machines.all[2].stop(Signal::SIGTERM);
     machines.all[3].stop(Signal::SIGTERM);
-
     let error = machines.put(0, 1000).failure(1);
     assert!(
         error.contains("2 of 3 acknowledgements (2 nodes are unreachable)")
-            && error.contains("kad-node admin forget ID"),
+            && error.contains("kad-node admin recover"),
         "{error}"
     );
-    let status = machines.all[0].status();
-    assert_eq!(status["health"], "degraded");
-    assert!(
-        status["problems"]
-            .to_string()
-            .contains(&format!("kad-node admin forget {}", ids[3])),
-        "{status}"
-    );
-
-    let forgetting =
-        [2, 3].map(|index| machines.all[0].spawn(&["admin", "forget", "--json", &ids[index]]));
-    for forgotten in forgetting.map(outcome) {
-        assert_eq!(forgotten.json()["notified"], 1);
-    }
+    let recovered = machines.all[0].run(&["admin", "recover", "--json"]).json();
+    assert_eq!(recovered["given_up"].as_array().unwrap().len(), 2);
     machines.wait_until_healthy();
     assert_eq!(machines.put(1, 1000).json()["replication_factor"], 2);
     assert!(

@@ -63,7 +63,7 @@ fn repair_replaces_the_replicas_of_a_banned_peer_which_returns_when_the_ban_ends
 }
 
 #[test]
-fn a_machine_that_bans_its_cluster_is_not_a_quorum_until_it_forgets_the_others() {
+fn a_machine_that_bans_its_cluster_is_not_a_quorum_until_it_is_recovered() {
     testing::run(1, async |network| {
         let nodes = start(&network, 3, cluster()).await;
         for peer in &nodes[1..] {
@@ -76,9 +76,8 @@ fn a_machine_that_bans_its_cluster_is_not_a_quorum_until_it_forgets_the_others()
         node.get("city").await.unwrap_err();
         node.put("city", "Rome").await.unwrap_err();
 
-        for peer in &nodes[1..] {
-            node.cluster().forget(peer.id()).await.unwrap();
-        }
+        node.cluster().forget(nodes[1].id()).await.unwrap_err();
+        node.cluster().recover().await.unwrap();
         node.put("city", "Rome").await.unwrap();
     });
 }

@@ -235,7 +235,10 @@ fn full_nodes_that_were_added_do_not_deny_the_pairs_of_absent_holders() {
         full[0].get("large").await.unwrap_err();
 
         let error = full[0].pairs().list("").await.err();
-        assert!(matches!(error, Some(PairsError::Full { .. })), "{error:?}");
+        assert!(
+            matches!(error, Some(PairsError::Unanswered { .. })),
+            "{error:?}"
+        );
     });
 }
 
@@ -299,7 +302,8 @@ async fn a_first_node_counts_its_cluster_after_the_loss_of_its_list_of_storing_n
     let first = builder.clone().data(directory.path());
 
     let node = first.clone().spawn().await.unwrap();
-    let peer = join(builder, &node).await;
+    let peer_directory = tempfile::tempdir().unwrap();
+    let peer = join(builder.data(peer_directory.path()), &node).await;
     eventually("the peer counts", async || {
         node.cluster().storing_nodes().await.unwrap().len() == 1
     })
@@ -740,14 +744,13 @@ fn no_node_leaves_if_the_absent_nodes_would_become_a_quorum() {
         }
         nodes[0].delete("key").await.unwrap();
 
-        leave_together(&nodes[3..4]).await;
         let result = nodes[4].cluster().leave(|_| ()).await;
         assert!(
             matches!(
                 result,
                 Err(LeaveError::MajorityAbsent {
                     absent: 2,
-                    remaining: 3
+                    remaining: 4
                 })
             ),
             "{result:?}"
@@ -755,7 +758,7 @@ fn no_node_leaves_if_the_absent_nodes_would_become_a_quorum() {
 
         let returned = network.restart(&nodes[1]).await.unwrap();
         network.sleep(MINUTE / 4).await;
-        leave_together(&nodes[4..]).await;
+        leave_together(&nodes[3..]).await;
         assert_eq!(value_of(&returned, "key").await, None);
     });
 }

@@ -87,7 +87,10 @@ impl Attacker {
                         differences[0] = Difference::Listed(marks.into());
                         offered = pair.into_iter().next();
                     }
-                    Response::Compared { differences }
+                    Response::Compared {
+                        differences,
+                        responder: None,
+                    }
                 }
                 Request::Fetch { .. } if let Some(record) = offered.take() => {
                     fetches.fetch_add(1, Relaxed);
@@ -119,6 +122,7 @@ fn junk_that_a_node_replicates_does_not_use_up_the_space_for_its_own_writes() {
             let store = Request::Store {
                 entries,
                 is_passed_on: false,
+                deployment: None,
             };
             attacker.send(&nodes[0], true, &store).await;
         }

@@ -183,10 +183,12 @@ async fn hostile_ids(
                         next: None,
                         coverage: Coverage::Full,
                         closer,
+                        responder: None,
                     },
                     Request::Store { entries, .. } => Response::Stored {
                         verdicts: vec![verdict; entries.len()],
                         closer,
+                        responder: None,
                     },
                     _ => Response::Rejected(Rejection::Unsupported),
                 };
@@ -433,11 +435,16 @@ fn a_stranger_cannot_replace_a_tombstone_with_a_version_that_expires_early() {
         stranger.put_record(old).await.unwrap_err();
         assert_eq!(reader.get("a").await.unwrap(), None);
 
-        // A writer that takes the network for a cluster falls back to the maximum TTL.
+        // A writer that takes the network for a cluster finds no roster, and writes nothing.
         let mistaken = builder().network_kind(NetworkKind::Cluster);
         let mistaken = network.start(mistaken.mode(ModePolicy::Client)).await;
-        mistaken.unwrap().put("a", "new").ttl(HOUR).await.unwrap();
-        assert_eq!(reader.get("a").await.unwrap().unwrap().value, "new");
+        mistaken
+            .unwrap()
+            .put("a", "new")
+            .ttl(HOUR)
+            .await
+            .unwrap_err();
+        assert_eq!(reader.get("a").await.unwrap(), None);
     });
 }
 

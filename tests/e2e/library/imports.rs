@@ -58,7 +58,7 @@ fn no_module_imports_a_module_that_is_built_on_it() {
 
 /// The top modules of kad-core. Each may import only earlier modules.
 const CORE_LAYERS: &str = "error_chain slab time crypto id contact network rng record limits protocol \
-    config routing lookup quorum roster interface clocks task replication query operation wire kademlia \
+    config routing lookup quorum roster interface clocks task replication cluster operation query wire kademlia \
     driver endpoint mainline";
 
 #[test]

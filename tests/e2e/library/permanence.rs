@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use kad_core::ErrorChain;
 use kad_core::record::chosen_key;
 use kad_node::diagnostics::StorageStats;
 use kad_node::pairs::PairsError;
@@ -54,24 +55,17 @@ fn a_cluster_keeps_the_pair_of_a_client_that_never_returns() {
 }
 
 #[test]
-fn a_writer_takes_a_lease_if_the_holders_refuse_permanence_and_both_sides_warn() {
+fn a_node_of_a_cluster_writes_nothing_to_another_kind_of_network_and_both_sides_warn() {
     for kind in [NetworkKind::Private, NetworkKind::Open] {
         testing::run(2, async |network| {
             let holders = start(&network, 2, Node::builder().network_kind(kind)).await;
             let writer = start(&network, 1, cluster()).await.remove(0);
-            assert_eq!(
-                writer.put("key", "value").await.unwrap().retention,
-                TWO_DAYS
+            let error = ErrorChain(&writer.put("key", "value").await.unwrap_err()).to_string();
+            assert!(
+                error.contains("neither founded nor joined a cluster"),
+                "{error}"
             );
-            writer.put("deleted", "value").await.unwrap();
-            assert_eq!(
-                writer.delete("deleted").await.unwrap().retention,
-                Retention::Expiring
-            );
-
-            pass(&network, 9 * DAY).await;
-            assert_eq!(value_of(&holders[0], "key").await.unwrap(), "value");
-            assert_eq!(value_of(&holders[0], "deleted").await, None);
+            assert_eq!(value_of(&holders[0], "key").await, None);
 
             // One stranger causes no warning in an open network.
             let other_kind = async |node: &Node| {
@@ -284,11 +278,7 @@ fn one_node_of_another_kind_makes_no_deletion_of_a_cluster_expire() {
         .await;
         network.crash(&nodes[2]).await;
 
-        let deleted = nodes[0].delete("key").await;
-        assert!(
-            matches!(deleted, Err(NodeError::Unconfirmed(_))),
-            "{deleted:?}"
-        );
+        nodes[0].delete("key").await.unwrap();
         pass(&network, 9 * DAY).await;
         nodes[2] = network.restart(&nodes[2]).await.unwrap();
         assert_eq!(value_of(&nodes[2], "key").await, None);

@@ -79,7 +79,8 @@ fn a_full_store_keeps_acknowledged_records_and_counts_its_refusals() {
 #[test]
 fn a_subnet_at_its_limit_is_refused_and_others_are_not() {
     testing::run(2, async |network| {
-        let first = network.start(trusting()).await.unwrap();
+        let private = || Node::builder().network_kind(NetworkKind::Private);
+        let first = network.start(private()).await.unwrap();
         let backend = Arc::new(MemoryBackend::default());
         let with_quotas = Node::builder()
             .network_kind(NetworkKind::Open)
@@ -88,7 +89,7 @@ fn a_subnet_at_its_limit_is_refused_and_others_are_not() {
             .start(with_quotas.store(backend.clone()))
             .await
             .unwrap();
-        let third = network.start(trusting()).await.unwrap();
+        let third = network.start(private()).await.unwrap();
         for n in 0..8 {
             first
                 .immutable()

@@ -368,7 +368,7 @@ fn a_first_node_with_a_new_disk_is_not_ready_from_its_first_peer_until_it_has_it
 #[test]
 fn empty_nodes_are_not_ready_while_they_fetch_from_a_node_that_returns_after_them() {
     testing::run(9, async |network| {
-        let nodes = three_behind_slow_links(&network, NetworkKind::Cluster).await;
+        let nodes = three_behind_slow_links(&network, NetworkKind::Private).await;
         let keys = write(&nodes[0], "key").await;
         join_all(nodes.iter().map(|node| network.crash(node))).await;
         let first = network.restart_with(&nodes[0], wipe).await.unwrap();

@@ -40,7 +40,10 @@ async fn client_of(server: &AppNode, builder: Builder) -> AppNode {
 
 /// A node on the database, and a peer with a store in memory.
 async fn pair(database: &Remote) -> (AppNode, AppNode) {
-    let peer = on_loopback().peer_record(false).spawn_app().await.unwrap();
+    let peer = on_loopback()
+        .network_kind(NetworkKind::Cluster)
+        .peer_record(false);
+    let peer = peer.spawn_app().await.unwrap();
     let node = on(database)
         .network_kind(NetworkKind::Cluster)
         .bootstrap(peer.local().address.sockets()[0])

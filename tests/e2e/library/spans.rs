@@ -228,7 +228,7 @@ fn a_failed_put_shows_which_holders_have_failed_and_why() {
         }
 
         // The dead node has left the routing table, so later puts do not ask it.
-        network.sleep(10 * MINUTE).await;
+        network.sleep(5 * MINUTE).await;
         writer.put("second", vec![0; 2000]).await.unwrap_err();
         assert_names_holders(&log.take(), &in_put);
         writer

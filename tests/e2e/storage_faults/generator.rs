@@ -392,7 +392,7 @@ fn the_histories_detect_a_store_that_deletes_unreadable_records_or_forgets_damag
         (Bug::DeletesUnreadable, "is denied"),
         (Bug::ForgetsDamage, "is healthy without"),
     ] {
-        let mut violations = (0..20).filter_map(|seed| run(seed, Some(bug)).err());
+        let mut violations = (0..60).filter_map(|seed| run(seed, Some(bug)).err());
         assert!(violations.any(|found| found.contains(symptom)), "{bug:?}");
     }
 }

@@ -109,6 +109,7 @@ impl Adversary for Lying {
                 found: Vec::new(),
                 next: None,
                 closer: lie(*key),
+                responder: None,
             },
             Request::Store { entries, .. } => {
                 let target = entries
@@ -119,6 +120,7 @@ impl Adversary for Lying {
                 Response::Stored {
                     verdicts: vec![Verdict::Stored; entries.len()],
                     closer,
+                    responder: None,
                 }
             }
             Request::Offer { entries } => Response::Stored {
@@ -127,10 +129,12 @@ impl Adversary for Lying {
                     .first()
                     .map(|offered| lie(offered.key))
                     .unwrap_or_default(),
+                responder: None,
             },
             // Always reports that no record is missing.
             Request::Compare { parts } => Response::Compared {
                 differences: vec![Difference::Same; parts.len()],
+                responder: None,
             },
             Request::Fetch { .. } => Response::Fetched {
                 records: Vec::new(),
@@ -139,6 +143,7 @@ impl Adversary for Lying {
                 free: u64::MAX,
                 storing_nodes: 1,
             }),
+            Request::Roster(_) => Response::Rejected(kad_core::protocol::Rejection::Unsupported),
             Request::Call(_) => Response::Called {
                 answer: kad_core::protocol::CallAnswer::Nothing,
                 closer: Vec::new(),

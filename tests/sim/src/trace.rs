@@ -68,6 +68,7 @@ impl Trace {
                 }
             }
             Request::Space => self.fold(17),
+            Request::Roster(message) => self.fold(22 ^ message.len() as u64),
             Request::Call(call) => self.fold(20 ^ call.payload.len() as u64),
             Request::Forget { id } => self.fold(18 ^ id.to_key().to_limbs()[0]),
             Request::Fetch { segment, marks } => {
@@ -81,7 +82,7 @@ impl Trace {
         let (code, closer) = match response {
             Response::Pong { unix, .. } => return self.fold(5 ^ unix.as_secs()),
             Response::Rejected(_) => return self.fold(6),
-            Response::Compared { differences } => {
+            Response::Compared { differences, .. } => {
                 self.fold(13);
                 for difference in differences {
                     self.fold(match difference {
@@ -95,6 +96,7 @@ impl Trace {
                 }
                 return;
             }
+            Response::Roster { message, .. } => return self.fold(23 ^ message.len() as u64),
             Response::Called { closer, .. } => (21, closer),
             Response::Space(space) => return self.fold(19 ^ space.free),
             Response::Fetched { records } => {
@@ -122,7 +124,9 @@ impl Trace {
                 }
                 (8, closer)
             }
-            Response::Stored { verdicts, closer } => {
+            Response::Stored {
+                verdicts, closer, ..
+            } => {
                 let stored = verdicts
                     .iter()
                     .filter(|verdict| verdict.is_acknowledgement());

@@ -68,7 +68,7 @@ impl Traffic {
         self.frame_bytes += bytes;
         self.li_bytes += 20;
         match request {
-            Request::Ping => self.pings += 1,
+            Request::Ping | Request::Roster(_) => self.pings += 1,
             Request::FindNode { .. } | Request::FindValue(_) | Request::Call(_) => {
                 self.li_bytes += 4;
             }
@@ -113,7 +113,7 @@ impl Traffic {
                 self.fetched += records.len() as u64;
                 self.repair_bytes += bytes;
             }
-            Response::Pong { .. } => self.pongs += 1,
+            Response::Pong { .. } | Response::Roster { .. } => self.pongs += 1,
             Response::Rejected(_) => {}
         }
     }
@@ -227,6 +227,7 @@ pub fn request_bytes(request: &Request) -> u64 {
             Request::Fetch { segment: at, marks } => segment(*at) + list(marks),
             Request::Space => 0,
             Request::Forget { .. } => 32,
+            Request::Roster(message) => byte_string(message),
             Request::Call(call) => {
                 let key = 1 + call.key.map_or(0, |_| ID_BYTES as u64);
                 key + byte_string(call.protocol.as_bytes()) + byte_string(&call.payload)
@@ -272,9 +273,10 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
                     + next.map_or(0, |_| ID_BYTES as u64)
                     + contacts(closer)
             }
-            Response::Stored { verdicts, closer } => {
-                number(verdicts.len() as u64) + 2 * verdicts.len() as u64 + contacts(closer)
-            }
+            Response::Stored {
+                verdicts, closer, ..
+            } => number(verdicts.len() as u64) + 2 * verdicts.len() as u64 + contacts(closer),
+            Response::Roster { message, machines } => byte_string(message) + contacts(machines),
             Response::Called { answer, closer } => {
                 let payload = match answer {
                     CallAnswer::Payload(payload) => &payload[..],
@@ -282,7 +284,7 @@ pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
                 };
                 1 + byte_string(payload) + contacts(closer)
             }
-            Response::Compared { differences } => {
+            Response::Compared { differences, .. } => {
                 let one = |difference: &Difference| match difference {
                     Difference::Same | Difference::UnknownKind => 1,
                     Difference::Parts(parts) => {
@@ -378,6 +380,10 @@ mod tests {
                 .collect()
         };
         match response {
+            Response::Roster { message, machines } => Response::Roster {
+                message,
+                machines: all(machines),
+            },
             Response::Called { answer, closer } => Response::Called {
                 answer,
                 closer: all(closer),
@@ -408,12 +414,19 @@ mod tests {
                 found,
                 next,
                 closer: all(closer),
+                responder: None,
             },
-            Response::Stored { verdicts, closer } => Response::Stored {
+            Response::Stored {
+                verdicts, closer, ..
+            } => Response::Stored {
                 verdicts,
                 closer: all(closer),
+                responder: None,
             },
-            Response::Compared { differences } => Response::Compared { differences },
+            Response::Compared { differences, .. } => Response::Compared {
+                differences,
+                responder: None,
+            },
             Response::Fetched { records } => Response::Fetched { records },
             Response::Space(space) => Response::Space(space),
             Response::Rejected(reason) => Response::Rejected(reason),
@@ -463,10 +476,12 @@ mod tests {
             Request::Store {
                 entries: vec![entry(10, None)],
                 is_passed_on: false,
+                deployment: None,
             },
             Request::Store {
                 entries: vec![entry(300, Some(0)), entry(65_536 - 300, Some(300))],
                 is_passed_on: false,
+                deployment: None,
             },
             Request::Compare {
                 parts: vec![
@@ -522,16 +537,19 @@ mod tests {
                 found: vec![digest],
                 next: None,
                 closer: contacts(3),
+                responder: None,
             },
             Response::Values {
                 coverage: Coverage::Full,
                 found: vec![Found::Record(value(1000))],
                 next: Some(Subkey::NONE),
                 closer: Vec::new(),
+                responder: None,
             },
             Response::Stored {
                 verdicts: vec![Verdict::Stored, Verdict::Full],
                 closer: contacts(20),
+                responder: None,
             },
             Response::Compared {
                 differences: vec![
@@ -539,6 +557,7 @@ mod tests {
                     Difference::Parts(Box::default()),
                     Difference::Listed(vec![9; 300]),
                 ],
+                responder: None,
             },
             Response::Fetched {
                 records: vec![value(10), value(1000)],

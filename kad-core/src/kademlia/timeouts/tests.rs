@@ -154,6 +154,7 @@ impl Harness {
                             Response::Stored {
                                 verdicts: [Verdict::Stored].into(),
                                 closer: Vec::new(),
+                                responder: None,
                             },
                         ),
                         Request::FindValue(ask) => (
@@ -166,6 +167,7 @@ impl Harness {
                                     .collect(),
                                 next: None,
                                 closer: Vec::new(),
+                                responder: None,
                             },
                         ),
                         _ => (

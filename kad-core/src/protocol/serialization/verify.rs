@@ -5,8 +5,9 @@ use core::fmt;
 
 use crate::protocol::call::{CallAnswer, MAX_CALL_BYTES, MAX_PROTOCOL};
 use crate::protocol::message::{
-    Coverage, Found, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORD_BYTES,
-    MAX_RECORDS, Request, Response, StoreEntry, parse_software_version,
+    Coverage, Found, MAX_CLOSER, MAX_MACHINES, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES,
+    MAX_RECORD_BYTES, MAX_RECORDS, MAX_ROSTER_BYTES, Request, Response, StoreEntry,
+    parse_software_version,
 };
 use crate::protocol::summary::{Difference, MAX_COMPARED, MAX_LISTED, MAX_MARKS};
 use crate::record::RawRecord;
@@ -65,6 +66,7 @@ impl Request<RawRecord> {
             Self::Store {
                 entries,
                 is_passed_on,
+                deployment,
             } => {
                 check("records", entries.len(), MAX_RECORDS)?;
                 check_bytes(entries.iter().flat_map(|entry| &entry.record))?;
@@ -77,6 +79,7 @@ impl Request<RawRecord> {
                 Request::Store {
                     entries,
                     is_passed_on,
+                    deployment,
                 }
             }
             Self::Offer { mut entries } => {
@@ -97,6 +100,10 @@ impl Request<RawRecord> {
             }
             Self::Space => Request::Space,
             Self::Forget { id } => Request::Forget { id },
+            Self::Roster(message) => {
+                check("bytes about the roster", message.len(), MAX_ROSTER_BYTES)?;
+                Request::Roster(message)
+            }
             Self::Call(call) => {
                 check(
                     "bytes in a protocol name",
@@ -118,7 +125,9 @@ impl<A> Response<A, RawRecord> {
     /// If the response exceeds a limit of the protocol.
     pub fn verify(mut self, rules: &Rules, now: UnixTime) -> Result<Response<A>, InvalidMessage> {
         let contacts = self.contacts_mut().map_or(0, |contacts| contacts.len());
-        check("contacts", contacts, MAX_CLOSER)?;
+        let is_roster = matches!(self, Self::Roster { .. });
+        let max_contacts = if is_roster { MAX_MACHINES } else { MAX_CLOSER };
+        check("contacts", contacts, max_contacts)?;
 
         let verify =
             |raw: RawRecord| Record::verify(with_valid_expiry(&raw, rules, now), rules, now).ok();
@@ -160,6 +169,7 @@ impl<A> Response<A, RawRecord> {
                 next,
                 mut coverage,
                 closer,
+                responder,
             } => {
                 check("records", found.len(), MAX_RECORDS)?;
                 check_bytes(found.iter().filter_map(|found| match found {
@@ -190,15 +200,30 @@ impl<A> Response<A, RawRecord> {
                     next,
                     coverage,
                     closer,
+                    responder,
                 }
             }
-            Self::Stored { verdicts, closer } => {
+            Self::Stored {
+                verdicts,
+                closer,
+                responder,
+            } => {
                 check("verdicts", verdicts.len(), MAX_RECORDS)?;
-                Response::Stored { verdicts, closer }
+                Response::Stored {
+                    verdicts,
+                    closer,
+                    responder,
+                }
             }
-            Self::Compared { differences } => {
+            Self::Compared {
+                differences,
+                responder,
+            } => {
                 check_differences(&differences)?;
-                Response::Compared { differences }
+                Response::Compared {
+                    differences,
+                    responder,
+                }
             }
             Self::Fetched { records } => {
                 check("records", records.len(), MAX_RECORDS)?;
@@ -207,6 +232,10 @@ impl<A> Response<A, RawRecord> {
                 Response::Fetched { records }
             }
             Self::Space(space) => Response::Space(space),
+            Self::Roster { message, machines } => {
+                check("bytes about the roster", message.len(), MAX_ROSTER_BYTES)?;
+                Response::Roster { message, machines }
+            }
             Self::Called { answer, closer } => {
                 if let CallAnswer::Payload(payload) = &answer {
                     check("bytes of payload", payload.len(), MAX_CALL_BYTES)?;

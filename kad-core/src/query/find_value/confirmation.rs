@@ -6,9 +6,7 @@
 //!
 //! A read does not wait for late nodes if they are too few to hide a successful write.
 //!
-//! In a cluster of at most k nodes, no next node can replace a silent node. Two rules keep its
-//! quorums intersecting while nodes are added or wiped: a joining node never ends a read early, and
-//! full nodes do not make up for a silent majority of the other nodes.
+//! In a cluster, each majority of the holders has each acknowledged write, whatever their coverage.
 
 use super::{FindValueTask, peer_id};
 use crate::lookup::Lookup;
@@ -141,12 +139,7 @@ impl<A: Address> FindValueTask<A> {
     /// Why the read would not be confirmed if it ended now.
     pub(super) fn shortfall(&self, lookup: &Lookup<A>) -> Option<Shortfall> {
         let tally = self.tally(lookup, Evidence::Any);
-        let decision = self.confirm(&tally);
-        if decision.is_met() && self.relies_on_full_nodes(&tally) {
-            let reliable = self.tally(lookup, Evidence::Reliable);
-            return self.confirm(&reliable).shortfall();
-        }
-        decision.shortfall()
+        self.confirm(&tally).shortfall()
     }
 
     fn confirm(&self, tally: &Tally) -> Decision {
@@ -158,34 +151,6 @@ impl<A: Address> FindValueTask<A> {
     pub(crate) fn summarize(&self, lookup: &Lookup<A>) -> crate::quorum::Summary {
         self.tally(lookup, Evidence::Any)
             .summarize_read(self.policy.quorum)
-    }
-
-    /// Whether the network is a cluster in which each node is a holder of each record.
-    fn has_strict_quorums(&self) -> bool {
-        self.policy.network.counts_absent_nodes && self.voters.cluster_size <= self.policy.k
-    }
-
-    /// Whether the silent nodes are a majority of the nodes that have space for the record. Full
-    /// nodes may have joined after a write, which has then reached only the silent nodes.
-    ///
-    /// One silent node cannot hide a write with two replicas, so a full cluster stays readable
-    /// while a single node is down.
-    fn relies_on_full_nodes(&self, tally: &Tally) -> bool {
-        if !self.has_strict_quorums() || self.request.kind.has_subkeys() {
-            return false;
-        }
-
-        let of_peers = self.answers.values();
-        let of_peers = of_peers.map(|(peer, coverage)| (Some(peer.id), *coverage));
-        let answers = of_peers.chain(self.local_answer.map(|coverage| (None, coverage)));
-        let full = answers.filter(|&(node, coverage)| {
-            matches!(coverage, Coverage::Partial | Coverage::ClockAhead)
-                && self.vote(node, coverage, Evidence::Any) == Vote::Yes
-        });
-
-        let answered = tally.votes(Vote::Yes);
-        let silent = tally.quorums().holders.saturating_sub(answered);
-        self.policy.quorum.is_none() && silent > answered.saturating_sub(full.count()).max(1)
     }
 
     pub(super) fn are_most_joining(&self) -> bool {
@@ -284,10 +249,11 @@ impl<A: Address> FindValueTask<A> {
             Coverage::Postponed if !is_list => return Vote::No(Reason::Undecided),
             // The result of a list says that it is not complete.
             Coverage::Partial | Coverage::Postponed => is_list,
+            Coverage::Joining if self.policy.network.has_roster => true,
             // A joining node accepts any version, also the blind write that this read checks.
             Coverage::Joining if matches!(self.read, Read::AtLeast(_)) => false,
             // A node that has lost its disk may have fetched an old version from a stale holder.
-            Coverage::Joining => has_records && !is_list && !self.has_strict_quorums(),
+            Coverage::Joining => has_records && !is_list,
             Coverage::Full => true,
         };
 

@@ -45,6 +45,7 @@ fn answer(task: &mut FindValueTask<u32>, from: Option<Contact<u32>>, found: Vec<
         next,
         coverage,
         closer: Vec::new(),
+        responder: None,
     };
     task.on_response(&peer, response).unwrap();
 }

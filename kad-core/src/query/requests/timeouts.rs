@@ -288,6 +288,15 @@ impl TimeoutEstimator {
                 abandon: OFFER_RESPONSE_TIMEOUT,
                 fail: OFFER_RESPONSE_TIMEOUT,
             },
+            // No other peer can answer it, and it may wait for the peer's disk.
+            RequestKind::Roster => {
+                let fail = fail.max(config.store_floor);
+                Deadlines {
+                    hedge: fail,
+                    abandon: fail,
+                    fail,
+                }
+            }
             // These requests may wait for the peer's disk or application.
             RequestKind::Store { .. }
             | RequestKind::Offer { .. }

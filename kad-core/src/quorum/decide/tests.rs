@@ -6,7 +6,8 @@ use alloc::{format, vec};
 use core::net::SocketAddr;
 
 use super::*;
-use crate::quorum::Voters;
+use crate::protocol::{DeploymentId, Responder, Stamp};
+use crate::quorum::{Electorate, Machine, NamedVoters, Voter, VoterSet, Voters};
 use crate::{Contact, Key, Kind, NetworkKind, NodeId};
 
 const K: usize = 20;
@@ -76,7 +77,9 @@ fn tally(case: &str) -> Tally {
         .find(|kind| kind.to_string() == network)
         .unwrap();
     let mut voters = Voters::new(kind.policy(), K);
-    voters.cluster_size = size.parse().unwrap();
+    if *kind == NetworkKind::Cluster {
+        voters.named = Some(roster_of(size.parse().unwrap(), *local != "client"));
+    }
 
     let mut poll = voters.poll::<SocketAddr>(Key::default(), None);
     poll.local = (*local != "client").then(|| vote(local));
@@ -87,6 +90,37 @@ fn tally(case: &str) -> Tally {
         poll.cast(&Contact::new(id, address), vote);
     }
     poll.tally(Kind::Signed, K, false)
+}
+
+/// The voters are this node, whose id is 0, and the closest peers. All of them may vote.
+fn roster_of(size: u64, has_local_vote: bool) -> NamedVoters {
+    let id = |index| NodeId::from_limbs([index, 0, 0, 0]);
+    let first = u64::from(!has_local_vote);
+    let voter = |index| Voter {
+        machine: Machine {
+            id: id(index),
+            incarnation: 1,
+        },
+        classes: Default::default(),
+    };
+    let electorate = Electorate {
+        sets: vec![VoterSet::new((first..first + size).map(voter).collect()).unwrap()],
+        k: K,
+        needs_all: false,
+    };
+
+    let stamp = Stamp {
+        deployment: DeploymentId(1),
+        version: Default::default(),
+    };
+    let responder = Some(Responder {
+        stamp,
+        incarnation: 1,
+        is_confirmed: true,
+    });
+    let mut voters = NamedVoters::new(electorate, Some(stamp), id(0), responder);
+    (1..=size).for_each(|index| voters.on_response(id(index), responder));
+    voters
 }
 
 /// The vote of each peer of a group, and whether the peer is in the shared subnet.

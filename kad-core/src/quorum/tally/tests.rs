@@ -107,32 +107,6 @@ fn peers_without_a_type_lower_the_quorum_only_if_the_lookup_reaches_all_peers() 
 }
 
 #[test]
-fn the_absent_machines_of_a_cluster_count() {
-    let mut voters = Voters::new(NetworkKind::Cluster.policy(), K);
-    voters.cluster_size = 5;
-    let minority = tally_of(&voters, Some(Vote::Yes), &[(0, 1, Vote::Yes)]);
-    assert_eq!(
-        minority.check_read(None).unwrap_err().to_string(),
-        "quorum not met: 2 of 3 answers (3 nodes are unreachable)"
-    );
-}
-
-#[test]
-fn a_silent_contact_that_is_not_a_machine_of_the_cluster_does_not_count() {
-    let mut voters = Voters::new(NetworkKind::Cluster.policy(), K);
-    voters.cluster_size = 3;
-    let tally = tally_of(
-        &voters,
-        Some(Vote::Yes),
-        &[(0, 1, Vote::Yes), (0, 5, SILENT)],
-    );
-    assert_eq!(
-        tally.replica_count().to_string(),
-        "2 of 3 replicas (1 node is unreachable)"
-    );
-}
-
-#[test]
 fn a_write_with_only_a_majority_succeeds_and_says_so() {
     let groups = [(0, 11, Vote::Yes), (0, 29, Vote::No(Reason::Full))];
     let count = tally(NetworkKind::Private, &groups).replica_count();

@@ -17,7 +17,13 @@ impl AntiEntropy<u32> {
     }
 
     fn on_compared(&mut self, from: NodeId, differences: Vec<Difference>) {
-        self.respond(from, Response::Compared { differences });
+        self.respond(
+            from,
+            Response::Compared {
+                differences,
+                responder: None,
+            },
+        );
     }
 
     fn on_fetched(&mut self, from: NodeId, records: Vec<Record>) {

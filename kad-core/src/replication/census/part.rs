@@ -150,7 +150,7 @@ impl Tally {
         let is_short = if !policy.network.lists_storing_nodes {
             // With constant churn a few replicas are always missing, so a majority is enough.
             nodes - missing < majority(nodes)
-        } else if policy.network.counts_absent_nodes && !policy.is_leaving {
+        } else if policy.network.has_roster && !policy.is_leaving {
             // An unreachable node counts as a missing replica, unless there are enough other nodes
             // to fill the replica set.
             missing > 0
@@ -346,6 +346,7 @@ impl Listing {
                 Request::Store {
                     entries,
                     is_passed_on: true,
+                    deployment: None,
                 },
             ));
         }

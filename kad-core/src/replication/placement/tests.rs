@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::Key;
 use crate::lookup::{LookupConfig, Step};
 use crate::quorum::Voters;
 use crate::rng::Rng;

@@ -78,7 +78,11 @@ fn sent(task: &mut Publish<u32>, mut lookup: Lookup<u32>) -> Vec<u32> {
 fn stored(task: &mut Publish<u32>, n: u32) {
     let verdicts = vec![Verdict::Stored];
     let closer = Vec::new();
-    let response = Response::Stored { verdicts, closer };
+    let response = Response::Stored {
+        verdicts,
+        closer,
+        responder: None,
+    };
     task.on_response(&node(n), response).expect("it fits");
 }
 

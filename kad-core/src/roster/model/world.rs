@@ -4,10 +4,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::{Flaw, Scenario};
+use crate::protocol::RosterVersion as Version;
 use crate::roster::participant::tests::{Cluster, index_of, voters};
 use crate::roster::{
     Acceptor, Answer, Change, DeploymentId, Machine, Participant, Question, Request, Response,
-    Roster, Saved, Stamp, Version,
+    Roster, Saved, Stamp,
 };
 use crate::{Key, Kind};
 
@@ -266,7 +267,7 @@ impl World {
                 let change = match wanted.machines().find(|&machine| !roster.lists(machine)) {
                     _ if roster.incoming().is_some() && scenario.has_record => Change::Finish,
                     _ if *roster.voters() == wanted || scenario.voters == 0 => return None,
-                    Some(machine) => Change::Admit(machine),
+                    Some(machine) => Change::Admit(alloc::vec![machine]),
                     None => Change::Begin(wanted.clone()),
                 };
                 proposer.propose(change)

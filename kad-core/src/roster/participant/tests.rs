@@ -51,10 +51,6 @@ impl Participant {
             self.advance();
         }
     }
-
-    pub(in crate::roster) fn is_confirmed(&self) -> bool {
-        self.standing == Standing::Confirmed
-    }
 }
 
 /// Machines whose messages arrive, unless a machine is down.
@@ -82,7 +78,7 @@ impl Cluster {
             .unwrap();
         cluster.settle();
         for index in voting..voting + learners {
-            cluster.change(Change::Admit(machine(index)));
+            cluster.change(Change::Admit(alloc::vec![machine(index)]));
         }
         cluster
     }
@@ -199,7 +195,7 @@ fn a_single_machine_founds_restarts_and_changes_its_roster_without_a_message() {
     cluster.restart(0);
     assert!(cluster.is_available());
     cluster.machines[0]
-        .propose(Change::Admit(machine(1)))
+        .propose(Change::Admit(alloc::vec![machine(1)]))
         .unwrap();
     assert!(cluster.roster().lists(machine(1)));
 }
@@ -263,7 +259,7 @@ fn a_restored_machine_has_no_vote_however_often_it_has_restarted_in_isolation() 
 
     let restored = cluster.machines[2].machine();
     assert!(!cluster.roster().lists(restored));
-    cluster.change(Change::Admit(restored));
+    cluster.change(Change::Admit(alloc::vec![restored]));
     assert!(cluster.machines[2].is_confirmed() && !cluster.roster().has_vote(restored));
 }
 
@@ -384,8 +380,8 @@ fn a_founder_restored_from_its_time_alone_has_no_vote_among_the_later_voters() {
     cluster
         .machines
         .extend(Cluster::empty(3).machines.split_off(1));
-    cluster.change(Change::Admit(machine(1)));
-    cluster.change(Change::Admit(machine(2)));
+    cluster.change(Change::Admit(alloc::vec![machine(1)]));
+    cluster.change(Change::Admit(alloc::vec![machine(2)]));
     cluster.change(Change::Begin(voters([0, 1, 2].map(machine))));
     cluster.copy(1, 0);
     cluster.copy(2, 0);

@@ -21,6 +21,7 @@ fn observe(presences: &[Presence]) -> BTreeMap<Machine, Observation> {
         presence,
         classes: BTreeSet::new(),
         has_copied: presence.answers(),
+        cannot_copy: false,
     };
     (0..)
         .map(machine)
@@ -60,9 +61,9 @@ fn the_roster_settles_as_in_the_table() {
         (3, &[OLD, OLD, OLD, NEW, OLD], "VVVlV"),
         (1, &[NEW, NEW, NEW, NEW], "VVVl"),
         // Absence demotes a voter, but not below three voters, and not without a majority.
-        (5, &[OLD, OLD, OLD, DEAD, DEAD], "VVV--"),
+        (5, &[OLD, OLD, OLD, DEAD, DEAD], "VVVll"),
         (3, &[OLD, OLD, DEAD], "VVV"),
-        (3, &[OLD, OLD, DEAD, NEW], "VV-V"),
+        (3, &[OLD, OLD, DEAD, NEW], "VVlV"),
         (3, &[OLD, OLD, AWAY, NEW], "VVVl"),
         (7, &[OLD, OLD, OLD, DEAD, DEAD, DEAD, DEAD], "VVVVVVV"),
         // A voter that leaves or is gone is replaced without a wait, or else dropped.
@@ -91,7 +92,9 @@ fn the_roster_settles_as_in_the_table() {
 
 #[test]
 fn a_change_waits_for_each_running_voter_to_copy_and_is_aborted_if_it_loses_its_quorum() {
-    let admitted = roster(1).changed(Change::Admit(machine(1))).unwrap();
+    let admitted = roster(1)
+        .changed(Change::Admit(alloc::vec![machine(1)]))
+        .unwrap();
     let joint = admitted
         .changed(Change::Begin(voters([0, 1].map(machine))))
         .unwrap();

@@ -13,17 +13,20 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use super::{RoutingTable, TableEntry};
-use crate::Address;
+use super::RoutingTable;
 use crate::contact::{NARROW, WIDE};
 use crate::id::prefix::{MAX_PREFIX_BITS, Prefix};
 use crate::network::FaultDomain;
 use crate::routing::holders;
+use crate::{Address, NodeId};
 
 /// The most prefixes that describe the responsibility of a node. Among a million nodes there are
 /// about five, rarely twenty. Beyond, the smallest are included whole, although this node is
 /// responsible for a part of them only.
 pub(crate) const MAX_RESPONSIBILITIES: usize = 48;
+
+/// A bucket for each bit of a prefix, and one for all closer contacts.
+const BUCKETS: usize = MAX_PREFIX_BITS as usize + 1;
 
 impl<A: Address> RoutingTable<A> {
     /// The disjoint prefixes that this node is responsible for, largest first. A node is
@@ -52,47 +55,11 @@ impl<A: Address> RoutingTable<A> {
             closer.map(|closer| closer.saturating_sub(turns)).sum()
         };
 
-        let mut found = Vec::new();
-        // Split prefixes breadth-first. Each entry is a prefix and the number of contacts that are
-        // closer to all of its keys. Invariant: fewer than k of those contacts precede this node.
-        let mut undecided = VecDeque::from([(Prefix::ALL, 0)]);
-        while let Some((prefix, closer)) = undecided.pop_front() {
-            let bit = prefix.len();
-            let perhaps_closer =
-                count_storing(&self.live.all()[self.live.range(bit.into()).start..]);
-            let is_full = found.len() + undecided.len() + 1 >= MAX_RESPONSIBILITIES;
-
-            // Keep the prefix whole if fewer than k contacts can precede this node, or if there is
-            // no capacity for more prefixes.
-            match prefix
-                .halves()
-                .filter(|_| closer + perhaps_closer - later(prefix, true) >= k && !is_full)
-            {
-                None => found.push(prefix),
-                Some([zero, one]) => {
-                    let own_bit = own >> (MAX_PREFIX_BITS - 1 - bit) & 1;
-                    let (ours, theirs) = if own_bit == 0 {
-                        (zero, one)
-                    } else {
-                        (one, zero)
-                    };
-
-                    // The contacts in bucket `bit` are closer to every key in the half whose new
-                    // bit differs from the local id.
-                    let halves = [
-                        (ours, closer),
-                        (theirs, closer + count_storing(self.live.bucket(bit.into()))),
-                    ];
-                    undecided.extend(
-                        halves
-                            .into_iter()
-                            .filter(|&(half, closer)| closer - later(half, false) < k),
-                    );
-                }
-            }
+        let mut buckets = [0; BUCKETS];
+        for entry in self.contacts().filter(|entry| entry.stores) {
+            buckets[bucket_of(self.local, entry.contact.id)] += 1;
         }
-
-        found
+        cover(own, k, &buckets, later)
     }
 
     /// The subnets with more contacts than turns, each as the buckets of its contacts, and
@@ -133,6 +100,62 @@ impl<A: Address> RoutingTable<A> {
     }
 }
 
-fn count_storing<A: Address>(entries: &[TableEntry<A>]) -> usize {
-    entries.iter().filter(|entry| entry.stores()).count()
+/// The prefixes under which `local` is one of the k closest of these nodes.
+pub(crate) fn responsibilities_among(local: NodeId, nodes: &[NodeId], k: usize) -> Vec<Prefix> {
+    let mut buckets = [0; BUCKETS];
+    for &id in nodes.iter().filter(|&&id| id != local) {
+        buckets[bucket_of(local, id)] += 1;
+    }
+    cover(local.to_key().to_limbs()[0], k, &buckets, |_, _| 0)
+}
+
+fn bucket_of(local: NodeId, id: NodeId) -> usize {
+    (id.distance(local.to_key()).leading_zeros() as usize).min(BUCKETS - 1)
+}
+
+/// Finds the prefixes from the number of storing contacts in each bucket. `own` is the start of the local
+/// id, and `later` counts the closer contacts that do not precede this node.
+fn cover(
+    own: u64,
+    k: usize,
+    buckets: &[usize; BUCKETS],
+    later: impl Fn(Prefix, bool) -> usize,
+) -> Vec<Prefix> {
+    let mut found = Vec::new();
+    // Split prefixes breadth-first. Each entry is a prefix and the number of contacts that are
+    // closer to all of its keys. Invariant: fewer than k of those contacts precede this node.
+    let mut undecided = VecDeque::from([(Prefix::ALL, 0)]);
+    while let Some((prefix, closer)) = undecided.pop_front() {
+        let bit = prefix.len();
+        let perhaps_closer = buckets[usize::from(bit)..].iter().sum::<usize>();
+        let is_full = found.len() + undecided.len() + 1 >= MAX_RESPONSIBILITIES;
+
+        // Keep the prefix whole if fewer than k contacts can precede this node, or if there is
+        // no capacity for more prefixes.
+        match prefix
+            .halves()
+            .filter(|_| closer + perhaps_closer - later(prefix, true) >= k && !is_full)
+        {
+            None => found.push(prefix),
+            Some([zero, one]) => {
+                let own_bit = own >> (MAX_PREFIX_BITS - 1 - bit) & 1;
+                let (ours, theirs) = if own_bit == 0 {
+                    (zero, one)
+                } else {
+                    (one, zero)
+                };
+
+                // The contacts in bucket `bit` are closer to every key in the half whose new
+                // bit differs from the local id.
+                let halves = [(ours, closer), (theirs, closer + buckets[usize::from(bit)])];
+                undecided.extend(
+                    halves
+                        .into_iter()
+                        .filter(|&(half, closer)| closer - later(half, false) < k),
+                );
+            }
+        }
+    }
+
+    found
 }

@@ -28,6 +28,7 @@ fn a_frame_that_is_cut_short_is_refused_at_every_length() {
             &Request::Store {
                 entries,
                 is_passed_on: false,
+                deployment: None,
             },
         )
         .unwrap();
@@ -59,7 +60,7 @@ fn an_unknown_version_is_refused() {
 
 #[test]
 fn an_unknown_kind_is_unsupported_and_not_malformed() {
-    for kind in [0, 11, 0x7f, 0x80, 0x81, 0xff] {
+    for kind in [0, 12, 0x7f, 0x80, 0x81, 0xff] {
         let refused = request(&[1, kind, 0, 0]).unwrap_err();
         assert_eq!(refused, DecodeError::UnknownKind(kind));
         assert_eq!(refused.rejection(), Rejection::Unsupported);
@@ -200,11 +201,19 @@ fn an_answer_to_another_request_is_refused() {
     let store = Request::Store {
         entries: Vec::new(),
         is_passed_on: false,
+        deployment: None,
     };
     let verdicts = vec![Verdict::Stored];
     let closer = Vec::new();
     let stored = codec()
-        .encode_response::<Sockets>(NOW, &Response::Stored { verdicts, closer })
+        .encode_response::<Sockets>(
+            NOW,
+            &Response::Stored {
+                verdicts,
+                closer,
+                responder: None,
+            },
+        )
         .unwrap();
     assert_eq!(answer(&stored, &store), Err(DecodeError::WrongVerdicts));
 }

@@ -18,6 +18,7 @@ fn a_bad_record_in_a_store_request_invalidates_only_its_own_entry() {
             &Request::Store {
                 entries,
                 is_passed_on: false,
+                deployment: None,
             },
         )
         .unwrap()
@@ -31,7 +32,8 @@ fn a_bad_record_in_a_store_request_invalidates_only_its_own_entry() {
         request(&frame),
         Ok(Request::Store {
             entries,
-            is_passed_on: false
+            is_passed_on: false,
+            deployment: None
         })
     );
 }
@@ -47,12 +49,20 @@ fn verdicts_and_rejections_of_later_versions_can_be_read() {
     let asked = Request::Store {
         entries: vec![entry; 2],
         is_passed_on: false,
+        deployment: None,
     };
     // Verdict 99 with a detail, and a refusal for reason 99.
     let read = answer(&[1, 0x84, 0, 2, 99, 251, 0, 1, 5, 99, 0, 0], &asked);
     let verdicts = vec![Verdict::Failed, Verdict::Refused(RecordError::Malformed)];
     let closer = Vec::new();
-    assert_eq!(read, Ok(Response::Stored { verdicts, closer }));
+    assert_eq!(
+        read,
+        Ok(Response::Stored {
+            verdicts,
+            closer,
+            responder: None
+        })
+    );
     assert_eq!(
         answer(&[1, 0xff, 0, 99, 0], &asked),
         Ok(Response::Rejected(Rejection::Unsupported))

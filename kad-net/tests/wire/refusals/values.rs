@@ -154,6 +154,7 @@ fn found_in(records: &[Record], then: UnixTime) -> Vec<Found> {
         found: records.iter().cloned().map(Found::Record).collect(),
         next: None,
         closer: Vec::new(),
+        responder: None,
     };
     let frame = codec().encode_response(then, &response).unwrap();
     match answer(&frame, &Request::FindValue(find(&records[0]))) {

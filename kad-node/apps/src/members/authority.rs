@@ -4,6 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Keypair, NodeId};
+use kad_dht::cluster::RecoverError;
 use kad_dht::diagnostics::ApplicationProblem;
 use kad_dht::identity::{self, KeyFileError};
 use kad_dht::{NodeAddress, NodeError, Peer};
@@ -266,6 +267,9 @@ impl Members<'_> {
     /// member holds the last replica of a chunk. If the store of this node fails, the
     /// acknowledgement of another member is enough.
     ///
+    /// If half of the voters or more are then revoked and all others answer, a storing member
+    /// [recovers](kad_dht::cluster::Cluster::recover) the cluster without the revoked ones.
+    ///
     /// # Errors
     /// [`MemberError::WrongAuthority`], [`MemberError::OwnRevocation`], and the other
     /// [`MemberError`]s.
@@ -298,7 +302,26 @@ impl Members<'_> {
         if notified == 0 {
             saved?;
         }
+        self.recover_from_revocations().await?;
         Ok(Revoked { id, notified })
+    }
+
+    /// Revoked voters never answer again. If the others are too few for a majority and all of them
+    /// answer, a recovery thus gives up nothing that could still be read.
+    async fn recover_from_revocations(&self) -> Result<(), NodeError> {
+        let cluster = self.node.cluster();
+        let machines = cluster.roster().await?.map(|roster| roster.machines);
+        let (revoked, remaining): (Vec<_>, Vec<_>) = (machines.iter().flatten())
+            .filter(|machine| machine.role.has_vote())
+            .partition(|machine| self.is_revoked(machine.id));
+        if revoked.len() < remaining.len() || !remaining.iter().all(|voter| voter.is_answering) {
+            return Ok(());
+        }
+        match cluster.recover().await {
+            Err(RecoverError::Node(error)) => Err(error),
+            // If this node cannot vote, its health says where to recover.
+            _ => Ok(()),
+        }
     }
 
     /// Whether a revoked member with this name owns any pin.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use kad_core::routing::table::SubnetLimits;
 use kad_core::{Config, Contact, Kademlia, Keypair, Rules};
@@ -205,11 +206,15 @@ impl Builder {
             tasks.spawn_finite("calls", serving);
         }
 
+        let is_temporary = self.is_temporary || !saved.is_persistent();
+
         // Start the driver, which owns the state machine and performs its I/O.
         let driver = crate::spans::spawn(Driver::run(DriverParts {
             machine: Kademlia::new(id, with_query_reserve(&config), seed, clock.now())
                 .with_storing_nodes(storing_nodes)
                 .with_shared_addresses(self.closed_network.is_some()),
+            is_standalone: self.standalone_key.is_some(),
+            is_temporary,
             clock,
             tasks: tasks.clone(),
             rpc: Arc::new(Rpc {
@@ -280,7 +285,6 @@ impl Builder {
             .clone()
             .map(|quic| PeerConnector::new(quic, mdns_addresses));
 
-        let is_temporary = self.is_temporary || !saved.is_persistent();
         let (state_sender, state) = watch::channel(RunState::Running);
         let supervisor = Supervisor {
             environment: environment.clone(),
@@ -379,6 +383,12 @@ impl Builder {
         config.network_kind = self.network_kind.unwrap_or_default();
         config.adopts_network_kind =
             !self.is_kind_declared && (self.mode == crate::ModePolicy::Client || !self.stores);
+
+        // An invitation already says that a member is meant to stay.
+        let delay_of_members = self.closed_network.as_ref().map(|_| Duration::ZERO);
+        let delay = self.promotion_delay.or(delay_of_members);
+        config.promotion_delay = delay.unwrap_or(config.promotion_delay);
+        config.founders = self.founders.unwrap_or_else(|| self.default_founders());
 
         if config.network_kind.is_trusted() {
             // Disable the per-subnet limits, because trusted machines often share a subnet.

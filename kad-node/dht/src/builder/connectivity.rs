@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kad_core::{Config, Event, Keypair, NetworkKind, Rules};
+use kad_core::{Config, Event, Keypair, Rules};
 use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use super::Builder;
 use super::local_network::LocalNetwork;
 use crate::connectivity::duplicate::{self, Conflict};
 use crate::connectivity::join::{
-    BootstrapNodes, ClusterCheck, Joiner, ReachabilityCheck, greet_at_reassigned_addresses,
+    BootstrapNodes, Joiner, ReachabilityCheck, greet_at_reassigned_addresses,
 };
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search};
@@ -124,18 +124,12 @@ impl Connectivity<'_> {
     }
 
     fn bootstrap_nodes(&self) -> BootstrapNodes {
-        let admits_any_node = self.builder.closed_network.is_none();
-        let is_machine = self.config.network_kind == NetworkKind::Cluster
-            && self.config.stores
-            && self.builder.mode != ModePolicy::Client;
         BootstrapNodes {
             peers: self.builder.peers.clone(),
             transport: self.transport.clone(),
             engine: self.engine.downgrade(),
             environment: self.builder.environment.clone(),
-            ids: admits_any_node.then(Mutex::default),
-            cluster_check: (admits_any_node && is_machine)
-                .then(|| ClusterCheck::new(Codec::new(self.rules(), Scope::Any))),
+            ids: Mutex::default(),
         }
     }
 

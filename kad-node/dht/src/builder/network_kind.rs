@@ -11,6 +11,9 @@ use super::{Builder, DEFAULT_LISTEN, DEFAULT_NETWORK, Mdns};
 use crate::net::Scope;
 use crate::{ModePolicy, SpawnError};
 
+/// The fewest nodes that found a cluster after they have found each other by a name or by discovery.
+const DISCOVERED_FOUNDERS: usize = 3;
+
 impl Builder {
     /// Whether the user has named the network, or given an address in it.
     fn has_named_network(&self) -> bool {
@@ -64,6 +67,22 @@ impl Builder {
             NetworkKind::Private
         } else {
             NetworkKind::Open
+        }
+    }
+
+    /// A DNS name and discovery yield only the nodes that are up, so a few empty nodes could take
+    /// themselves for all machines of their cluster.
+    pub(super) fn default_founders(&self) -> usize {
+        let has_name = self
+            .peers
+            .iter()
+            .any(|peer| peer.host.parse::<IpAddr>().is_err());
+        let has_discovery =
+            self.peers.is_empty() && (self.mdns == Mdns::Always || self.mainline.is_used());
+        if self.closed_network.is_none() && (has_name || has_discovery) {
+            DISCOVERED_FOUNDERS
+        } else {
+            1
         }
     }
 

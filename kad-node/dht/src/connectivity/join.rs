@@ -25,7 +25,7 @@ use self::bootstrap_nodes::Round;
 use self::partition::{PARTITION_CHECK_INTERVAL, check_for_partition};
 use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
 pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};
-pub(crate) use self::reassigned::{ClusterCheck, greet_at_reassigned_addresses};
+pub(crate) use self::reassigned::greet_at_reassigned_addresses;
 use super::backoff::Backoff;
 use super::mode::Reachability;
 use crate::engine::handle::WeakDriverHandle;
@@ -206,9 +206,27 @@ impl Joiner {
                     sleep(SETTLE_DELAY).await;
                     return true;
                 }
+                () = self.wait_for_founders(), if !self.bootstrap.peers.is_empty() => return true,
                 () = sleep(PARTITION_CHECK_INTERVAL), if !self.bootstrap.peers.is_empty() => {}
             }
             check_for_partition(&self.bootstrap).await;
+        }
+    }
+
+    /// Returns after a pause if this node cannot found its cluster before further bootstrap nodes answer.
+    async fn wait_for_founders(&self) {
+        loop {
+            sleep(MIN_RETRY_DELAY).await;
+            match self
+                .engine
+                .inspect(kad_core::Kademlia::roster)
+                .await
+                .flatten()
+            {
+                Some(roster) if roster.missing_founders > 0 => return,
+                Some(roster) if roster.deployment.is_none() => {}
+                _ => return std::future::pending().await,
+            }
         }
     }
 

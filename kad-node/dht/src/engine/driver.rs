@@ -112,6 +112,9 @@ struct PendingReply {
 
 /// The parts of a driver that the builder provides.
 pub(crate) struct DriverParts {
+    pub(crate) is_standalone: bool,
+    /// Whether the store is deleted after the node has stopped.
+    pub(crate) is_temporary: bool,
     /// The kind of network, which a client takes from its bootstrap nodes.
     pub(crate) network_kind: watch::Sender<kad_core::NetworkKind>,
     pub(crate) machine: Kademlia<NodeAddress>,

@@ -92,6 +92,7 @@ pub(super) const fn name_of(request: &Request) -> &'static str {
         Request::Fetch { .. } => "FETCH",
         Request::Space => "SPACE",
         Request::Forget { .. } => "FORGET",
+        Request::Roster(_) => "ROSTER",
         Request::Call(_) => "CALL",
     }
 }

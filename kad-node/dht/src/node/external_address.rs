@@ -15,6 +15,9 @@ use super::{Diagnostics, Node};
 /// Contacts that are asked for the address of this node: two honest ones outvote a malicious one.
 const OBSERVERS: usize = 3;
 
+/// The contacts that are asked in a cluster, where no operation may wait for a dead minority.
+const CLUSTER_OBSERVERS: usize = 20;
+
 /// Timeout for their answers.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -79,7 +82,11 @@ impl Node {
     async fn ask_observers(&self) -> Vec<SocketAddr> {
         // Choose them from the whole table, so that no single part of the id space decides.
         let contacts = self.peers().contacts().await.unwrap_or_default();
-        let step = contacts.len().div_ceil(OBSERVERS).max(1);
+        let observers = match self.cluster().roster().await {
+            Ok(Some(_)) => CLUSTER_OBSERVERS,
+            _ => OBSERVERS,
+        };
+        let step = contacts.len().div_ceil(observers).max(1);
         let observers = contacts.into_iter().step_by(step);
         let mut pongs: FuturesUnordered<_> = observers
             .map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))

@@ -70,6 +70,7 @@ impl Node {
         let engine = &self.inner.engine;
         let before = engine.inspect(|machine| machine.stats()).await?;
         engine.feed(Input::SetLeaving { is_leaving: true }).await?;
+        self.leave_roster(HANDOVER_TIMEOUT).await?;
         engine.feed(Input::SetMode { client_mode: true }).await?;
 
         let mut lost = None;
@@ -215,5 +216,9 @@ impl Node {
 }
 
 fn is_last_node(machine: &Kademlia<NodeAddress>) -> bool {
+    if let Some(roster) = machine.roster() {
+        let mut voters = roster.machines.iter().filter(|voter| voter.role.has_vote());
+        return voters.all(|voter| voter.is_leaving);
+    }
     !machine.table().contacts().any(|entry| entry.stores) && !machine.is_cut_off()
 }

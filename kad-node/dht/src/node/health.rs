@@ -76,8 +76,16 @@ pub enum HealthProblem {
     Postponed,
     /// One of the operator's machines does not answer, and no other one can replace it.
     Unreachable(StoringNode<NodeAddress>),
-    /// Peers count this number of further machines that do not answer. This node has never met them.
+    /// The roster has this number of further voters, whose addresses this node does not know.
     Unmet(u64),
+    /// Fewer than a majority of the voters answer. If they are lost for good, the cluster has to be
+    /// [recovered](super::Cluster::recover).
+    NoMajority,
+    /// See [`NotReady::NoRoster`].
+    NoRoster(usize),
+    /// The node has left its cluster in an earlier run, and has not been asked to
+    /// [`rejoin`](super::Cluster::rejoin).
+    HasLeft,
     /// The node has no records and no peers. It may be a first node that was set up again, and that
     /// its network has not contacted yet.
     Alone,
@@ -204,15 +212,17 @@ impl fmt::Display for HealthProblem {
                     contact.id, contact.address
                 )
             }
-            Self::Unmet(1) => {
-                f.write_str("other nodes report 1 further machine that does not answer")
-            }
-            Self::Unmet(nodes) => write!(
-                f,
-                "other nodes report {nodes} further machines that do not answer"
-            ),
+            Self::Unmet(1) => f.write_str("1 further voter does not answer"),
+            Self::Unmet(nodes) => write!(f, "{nodes} further voters do not answer"),
             Self::CutOff => {
                 f.write_str("the node is cut off from its peers, so writes have no quorum")
+            }
+            Self::NoMajority => f.write_str(
+                "fewer than a majority of the voters answer, so reads and writes have no quorum",
+            ),
+            Self::NoRoster(missing) => NotReady::NoRoster(*missing).fmt(f),
+            Self::HasLeft => {
+                f.write_str("the node has left its cluster, and stores nothing for it")
             }
             Self::Alone => f.write_str("the node has no peers"),
             Self::Full => NotReady::Full.fmt(f),
@@ -268,6 +278,9 @@ impl Diagnostics<'_> {
                 _ => {}
             }
         }
+
+        // The replicas of a node that is about to get its vote are not those of a moment later.
+        self.node.wait_until_settled(QUICK_REPAIR).await?;
 
         // Subscribe before comparing, to notice if the validator postpones a record meanwhile.
         let postponed = self.node.inner.policy.postponed();
@@ -345,6 +358,14 @@ impl Diagnostics<'_> {
         }
         problems.extend(unreachable.into_iter().map(HealthProblem::Unreachable));
         problems.extend(unless_zero(unmet, HealthProblem::Unmet));
+
+        if let Some(roster) = self.node.cluster().roster().await?.filter(|_| !is_useless) {
+            problems.extend(match roster.deployment {
+                None => Some(HealthProblem::NoRoster(roster.missing_founders)),
+                Some(_) if !roster.has_majority => Some(HealthProblem::NoMajority),
+                Some(_) => (roster.has_left && !is_leaving).then_some(HealthProblem::HasLeft),
+            });
+        }
 
         // In a cluster, `CutOff` would only repeat the unreachable nodes listed above.
         if !is_useless

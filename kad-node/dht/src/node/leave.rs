@@ -6,17 +6,19 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use kad_core::cluster::MachineStatus;
 use kad_core::outcome::ReplicaCensus;
 use kad_core::protocol::Space;
 use kad_core::record::ReplicaClass;
 use kad_core::replication::StoringNode;
 use kad_core::replication::summary::EXPIRING_TTL;
-use kad_core::{Command, Input, Key, Kind, NetworkKind, NodeId, QueryError, UnixTime};
+use kad_core::{Command, Contact, Input, Key, Kind, NodeId, QueryError, UnixTime};
 use kad_net::quic::NodeAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::holders::{HolderCount, HolderCounter};
-use super::{Node, PutOptions};
+use super::roster::{CHANGE_TIMEOUT, can_go_on_without, count_remaining};
+use super::{Node, PutOptions, Roster};
 use crate::NodeError;
 use crate::engine::holdings::Check;
 
@@ -71,10 +73,9 @@ pub enum LeaveError {
         /// The bytes that the other nodes would accept.
         free: u64,
     },
-    /// Most remaining nodes of a cluster are down. After their return, they would be a quorum without
-    /// the latest writes.
+    /// Too many remaining nodes of a cluster are down to take over the records by a majority.
     #[error(
-        "{absent} of the {remaining} remaining nodes do not answer, and would be a quorum without the latest writes"
+        "{absent} of the {remaining} remaining nodes do not answer, so no majority can take over"
     )]
     MajorityAbsent {
         /// The number of storing nodes that do not answer.
@@ -106,6 +107,9 @@ pub enum ForgetError {
     /// The node answers, and would count again immediately.
     #[error("node {0} still answers")]
     Answers(NodeId),
+    /// Without a majority of its voters, a cluster can only be [recovered](Cluster::recover).
+    #[error("too few voters answer to change the roster")]
+    NoMajority,
     /// This node has stopped.
     #[error(transparent)]
     Node(#[from] NodeError),
@@ -120,6 +124,7 @@ impl Drop for ResumeOnDrop<'_> {
             node.inner
                 .engine
                 .feed_soon(Input::SetLeaving { is_leaving: false });
+            node.inner.engine.feed_soon(Input::Rejoin);
         }
     }
 }
@@ -128,7 +133,7 @@ impl Drop for ResumeOnDrop<'_> {
 /// a node can [`leave`](Self::leave) any kind of network.
 #[derive(Debug, Clone, Copy)]
 pub struct Cluster<'a> {
-    node: &'a Node,
+    pub(super) node: &'a Node,
 }
 
 impl Node {
@@ -142,7 +147,8 @@ impl Node {
 impl Cluster<'_> {
     /// Hands all records over to the other nodes, which then stop counting this node as a holder.
     /// Call [`shutdown`](Node::shutdown) next. Until then, the node serves reads but accepts no
-    /// records.
+    /// records. In a cluster, it votes until the other voters have copied its records, and after a restart
+    /// it is no machine unless it is asked to [`rejoin`](Self::rejoin).
     ///
     /// In a trusted network, the other holders first read their replicas of this node's records, so
     /// that no damaged one counts. The call succeeds once every record is stored, with the TTL
@@ -181,7 +187,7 @@ impl Cluster<'_> {
         }
         let before = self.node.diagnostics().replicas().await?;
         self.check_space_for(before.only_here).await?;
-        self.check_absent_nodes().await?;
+        self.give_up_vote().await?;
 
         // Repair until no record is under-replicated. Give up after several consecutive repairs
         // that send nothing.
@@ -224,8 +230,6 @@ impl Cluster<'_> {
             }
         }
 
-        // Check again, because more nodes may have failed or left during the handover.
-        self.check_absent_nodes().await?;
         self.hand_over_ttls(census).await?;
         for application in &self.node.inner.applications {
             application.before_leave(self.node).await?;
@@ -237,19 +241,43 @@ impl Cluster<'_> {
         Ok(census)
     }
 
-    /// Each majority of the remaining nodes has to include a node that has got the records.
-    async fn check_absent_nodes(self) -> Result<(), LeaveError> {
-        let counts = self.node.inner.engine.inspect(|machine| {
-            (
-                machine.count_unreachable_nodes(),
-                machine.count_storing_nodes(),
-            )
-        });
-        let (absent, remaining) = counts.await?;
-        if 2 * absent > remaining && self.node.inner.storage.stats().records > 0 {
-            return Err(LeaveError::MajorityAbsent { absent, remaining });
+    /// Waits until the roster of a cluster no longer lists this node. The last machine of a cluster keeps
+    /// its vote, and can leave only without records.
+    async fn give_up_vote(self) -> Result<(), LeaveError> {
+        let id = self.node.id();
+        let check = |roster: Option<Roster>| match roster {
+            Some(roster) if roster.role.is_some() && !can_go_on_without(id, &roster) => {
+                let (absent, remaining) = count_remaining(id, &roster);
+                let is_other_voter =
+                    |machine: &MachineStatus<_>| machine.id != id && machine.role.has_vote();
+                match self.node.inner.storage.stats().records {
+                    1.. if remaining > 0 => Err(LeaveError::MajorityAbsent { absent, remaining }),
+                    // All voters leave.
+                    records @ 1.. if roster.machines.iter().any(is_other_voter) => {
+                        Err(LeaveError::NoOtherNode { records })
+                    }
+                    _ => Ok(true),
+                }
+            }
+            roster => Ok(roster.is_none_or(|roster| roster.role.is_none())),
+        };
+        check(self.node.refresh_roster().await?)?;
+
+        // A change that is not even in progress waits for voters that cannot copy their records.
+        let mut idle_attempts = 0;
+        loop {
+            let roster = self.node.leave_roster(CHANGE_TIMEOUT).await?;
+            let is_changing = roster.as_ref().is_some_and(Roster::is_changing);
+            if check(roster)? {
+                return Ok(());
+            }
+
+            idle_attempts += u32::from(!is_changing);
+            if idle_attempts >= IDLE_ATTEMPTS {
+                let census = self.node.diagnostics().replicas().await?;
+                return Err(LeaveError::NotTaken(census));
+            }
         }
-        Ok(())
     }
 
     /// Like [`leave`](Self::leave), but checks nothing and hands nothing over. Records that only this
@@ -260,6 +288,7 @@ impl Cluster<'_> {
     pub async fn leave_now(self) -> Result<usize, NodeError> {
         let leaving = Input::SetLeaving { is_leaving: true };
         self.node.inner.engine.feed(leaving).await?;
+        self.node.leave_roster(CHANGE_TIMEOUT).await?;
         self.notify_gone(self.node.id()).await
     }
 
@@ -269,25 +298,42 @@ impl Cluster<'_> {
     /// counts again.
     ///
     /// # Errors
-    /// [`ForgetError::Unknown`], [`ForgetError::Answers`], or [`NodeError::Stopped`].
+    /// [`ForgetError::Unknown`], [`ForgetError::Answers`], [`ForgetError::NoMajority`], or
+    /// [`NodeError::Stopped`].
     ///
     /// # Cancel safety
     /// Some machines may not have been notified; call it on these.
     pub async fn forget(self, id: NodeId) -> Result<usize, ForgetError> {
+        let roster = self.node.refresh_roster().await?;
+        let mut machines = roster.iter().flat_map(|roster| &roster.machines);
+        let machine = machines.find(|machine| machine.id == id && id != self.node.id());
         let mut nodes = self.storing_nodes().await?.into_iter();
-        let node = nodes
-            .find(|node| node.contact.id == id)
-            .ok_or(ForgetError::Unknown(id))?;
-        if self.node.ping(node.contact).await.is_ok() {
+        let address = match (machine, nodes.find(|node| node.contact.id == id)) {
+            (Some(machine), _) => machine.address.clone(),
+            (None, Some(node)) => Some(node.contact.address),
+            (None, None) => return Err(ForgetError::Unknown(id)),
+        };
+        if let Some(address) = address
+            && self.node.ping(Contact::new(id, address)).await.is_ok()
+        {
             return Err(ForgetError::Answers(id));
         }
+        if roster.is_some_and(|roster| !roster.has_majority) {
+            return Err(ForgetError::NoMajority);
+        }
+
         self.node.inner.engine.feed(Input::Forget { id }).await?;
-        Ok(self.notify_gone(id).await?)
+        let notified = self.notify_gone(id).await?;
+        let is_removed =
+            move |roster: &Roster| roster.machines.iter().all(|machine| machine.id != id);
+        self.node
+            .wait_for_roster(CHANGE_TIMEOUT, is_removed)
+            .await?;
+        Ok(notified)
     }
 
     /// The other machines that count as storing nodes, whether they answer or not; empty in an open
-    /// network. A machine counts until it has [left](Self::leave) or is [forgotten](Self::forget),
-    /// or until a new storing node has joined at its address.
+    /// network. In a cluster, they are the voters of the [`roster`](Self::roster).
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -299,17 +345,14 @@ impl Cluster<'_> {
             .await
     }
 
-    /// Asks the k closest contacts how many storing nodes they count. A node does so by itself
-    /// before its first operation; call this for a current count directly after machines have left.
-    /// Contacts that fail are ignored. Does nothing in the other kinds of network.
+    /// Asks the machines of a cluster for their roster. A node does so by itself every 10 s; call this
+    /// for a current list directly after machines have left. Machines that fail are ignored. Does nothing
+    /// in the other kinds of network.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
     pub async fn count_storing_nodes(self) -> Result<(), NodeError> {
-        if self.node.network_kind() == NetworkKind::Cluster {
-            self.node.survey().await?;
-        }
-        Ok(())
+        self.node.refresh_roster().await.map(drop)
     }
 
     /// Lets the other holders read their replicas of this node's records, so that the census counts
@@ -424,7 +467,9 @@ impl Cluster<'_> {
                 .engine
                 .ask::<Space>(Command::Forget { contact, id })
         };
-        let answers = join_all(self.storing_nodes().await?.into_iter().map(notify)).await;
+        let others = self.storing_nodes().await?.into_iter();
+        let others = others.filter(|node| node.contact.id != id);
+        let answers = join_all(others.map(notify)).await;
         Ok(answers.iter().flatten().count())
     }
 }

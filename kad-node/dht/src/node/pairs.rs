@@ -110,16 +110,6 @@ pub enum PairsError {
         /// The nodes that count, including absent machines.
         nodes: usize,
     },
-    /// Pairs may be only on the silent nodes of the cluster, as too many of the others are full.
-    #[error("storing nodes may lack pairs: {full} of {nodes} full, {silent} unreachable")]
-    Full {
-        /// The answering nodes that are full.
-        full: usize,
-        /// The nodes that do not answer, or whose stores fail.
-        silent: usize,
-        /// The nodes that count, including absent machines.
-        nodes: usize,
-    },
     /// Tombstones were kept, because a node has not learnt of them yet and still has the old values.
     /// All other tombstones were dropped. Try again after the next repair of that node.
     #[error("{kept} of the tombstones must stay, as a node still has their old values")]
@@ -166,7 +156,7 @@ impl Pairs<'_> {
     /// The stream holds 256 keys for each node, and at most 128 values.
     ///
     /// # Errors
-    /// The call or the stream fails with [`PairsError::Unanswered`] or [`PairsError::Full`] if the
+    /// The call or the stream fails with [`PairsError::Unanswered`] if the
     /// silent nodes could be the only holders of an acknowledged pair, and with
     /// [`PairsError::Node`] if a pair cannot be confirmed. A client may fail with
     /// [`PairsError::UnknownNetworkKind`]. If the other nodes are lost, use [`local`](Self::local).

@@ -33,6 +33,10 @@ pub enum NotReady {
     /// Fewer than a majority of the storing nodes answer.
     #[error("too few storing nodes answer for a quorum")]
     NoQuorum,
+    /// The node has no roster yet. It waits for this number of further nodes to found a cluster; with 0,
+    /// it waits for the roster of a peer.
+    #[error("{}", describe_founding(*.0))]
+    NoRoster(usize),
     /// The node may lack records that it should hold.
     #[error("the node has yet to fetch its records")]
     Fetching,
@@ -52,7 +56,18 @@ pub enum NotReady {
 
 impl NotReady {
     const fn needs_fetch(&self) -> bool {
-        matches!(self, Self::Fetching | Self::Full | Self::WrongClock)
+        matches!(
+            self,
+            Self::NoRoster(0) | Self::Fetching | Self::Full | Self::WrongClock
+        )
+    }
+}
+
+pub(super) fn describe_founding(missing: usize) -> String {
+    match missing {
+        0 => "the node has yet to get the roster of its cluster".to_owned(),
+        1 => "the node waits for 1 more storing node to found a cluster".to_owned(),
+        _ => format!("the node waits for {missing} more storing nodes to found a cluster"),
     }
 }
 
@@ -66,7 +81,8 @@ impl Diagnostics<'_> {
     /// A storing node has its records once it has compared its store with the other holders, and has
     /// fetched what was missing. It does so after each start, and after it has been without a majority
     /// or its store has failed. If nothing is missing, that takes a few round trips. A client has
-    /// nothing to fetch. A damaged record counts as missing until one attempt to restore it has failed.
+    /// nothing to fetch. A machine of a cluster has to be
+    /// a voter, unless it waits for its promotion while all voters answer. A damaged record counts as missing until one attempt to restore it has failed.
     ///
     /// While the node is not ready, a call hurries its next attempt to join or to fetch, and waits up
     /// to 0.5 s for a fetch.
@@ -105,15 +121,22 @@ impl Diagnostics<'_> {
                 machine.has_majority(),
                 machine.has_caught_up(),
                 machine.stats().clock_offset,
+                (machine.roster())
+                    .filter(|roster| roster.deployment.is_none())
+                    .map(|roster| roster.missing_founders),
             )
         });
-        let Ok((false, has_majority, has_caught_up, clock_offset)) = state.await else {
+        let Ok((false, has_majority, has_caught_up, clock_offset, missing_founders)) = state.await
+        else {
             return Err(NotReady::Stopping);
         };
 
         match join_state {
             JoinState::Joining => return Err(NotReady::Joining),
             _ if has_majority => {}
+            JoinState::Joined | JoinState::Alone if let Some(missing) = missing_founders => {
+                return Err(NotReady::NoRoster(missing));
+            }
             JoinState::Failed(error) => {
                 engine.needs_peers.notify_waiters();
                 return Err(NotReady::NotJoined(error));

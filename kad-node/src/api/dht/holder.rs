@@ -148,6 +148,7 @@ impl Holder {
                 Response::Stored {
                     verdicts,
                     closer: Vec::new(),
+                    responder: None,
                 }
             }
             Ok(_) => Response::Rejected(Rejection::Unsupported),
@@ -190,6 +191,7 @@ impl Holder {
             next,
             coverage,
             closer: Vec::new(),
+            responder: None,
         })
     }
 

@@ -67,6 +67,7 @@ impl Gateway {
         let request = Request::Store {
             entries: vec![StoreEntry::new(record.clone(), expected)],
             is_passed_on: false,
+            deployment: None,
         };
         match self.ask(subnet, request).await {
             Ok(Response::Stored { verdicts, .. }) => verdicts[0],

@@ -195,6 +195,9 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
             Problem::new(Code::Conflict, format!("node {peer} still answers"))
                 .with_hint("to retire it, run 'kad-node admin leave' on its machine")
         }
+        ForgetError::NoMajority => Problem::new(Code::QuorumNotMet, error).with_hint(
+            "start the voters that do not answer; if most of them are gone for good, run 'kad-node admin recover'",
+        ),
         ForgetError::Node(error) => error.into(),
         _ => Problem::new(Code::Internal, error),
     }

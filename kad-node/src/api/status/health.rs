@@ -131,6 +131,18 @@ impl Api {
                      a server, or run 'kad-node admin forget {id}' if it is gone for good"
                 );
             }
+            HealthProblem::NoMajority => {
+                "start the voters that do not answer; if most of them are gone for good, or were restored \
+                 from backups, run 'kad-node admin recover'"
+            }
+            HealthProblem::NoRoster(_) => {
+                "start all bootstrap nodes and former peers with --network-kind cluster; a DNS name must \
+                 yield 3 nodes, unless the setting 'founders' gives another number. To go on without the \
+                 missing nodes and their records, run 'kad-node admin recover'"
+            }
+            HealthProblem::HasLeft => {
+                "delete it, or run 'kad-node admin rejoin' to make it a machine again"
+            }
             HealthProblem::Unmet(_) => "run 'kad-node status' on the other machines for details",
             _ => "keep all nodes running, and wait with 'kad-node status --wait'",
         };

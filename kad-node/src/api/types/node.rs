@@ -23,6 +23,8 @@ pub(crate) struct Status {
     pub(crate) mode_reason: String,
     /// The kind of network.
     pub(crate) network_kind: NetworkKind,
+    /// The machines of its cluster; null in other networks, and before the node has a roster.
+    pub(crate) roster: Option<super::Roster>,
     /// Whether the node belongs to no network.
     pub(crate) standalone: bool,
     /// Its UDP addresses.

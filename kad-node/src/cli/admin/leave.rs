@@ -37,8 +37,9 @@ pub(crate) struct LeaveArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node admin forget ID\n\n\
-                  Puts and 'kad-node status' go on counting a machine that does not answer. Run this command on one of \
-                  the others if the machine is gone for good. If it returns, it counts again.")]
+                  A cluster counts a voter that does not answer for 10 minutes, and for longer if fewer than three \
+                  voters would remain. Run this command on another machine if the voter is gone for good. A majority \
+                  of the voters has to answer. If the machine returns, it joins as a learner.")]
 pub(crate) struct ForgetArgs {
     /// Name or id of the node, as 'kad-node status' prints it
     #[arg(value_name = "NAME|ID")]
@@ -86,11 +87,11 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
     }
     let mut text = "left the network and stopped".to_owned();
     if !force {
-        text += &format!("; other nodes hold all records ({} sent)", left.sent);
+        text += "; other nodes hold all records";
     }
     if data.is_system() {
         text += &format!(
-            "\nRun 'sudo systemctl disable {}', or the node joins again at the next boot.",
+            "\nRun 'sudo systemctl disable {}', or the node starts again at the next boot.",
             daemon::name()
         );
     }
@@ -110,7 +111,7 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
     Ok(Output::with_commands(Retired { left, leases, pins }, &text))
 }
 
-async fn node_id(client: &Client) -> Result<String, Failure> {
+pub(super) async fn node_id(client: &Client) -> Result<String, Failure> {
     match client.get("/v1/alive").json::<Alive>().await {
         // A failing disk is a reason to leave.
         Err(failure) if failure.code() == Some(Code::StoreFailed) => {

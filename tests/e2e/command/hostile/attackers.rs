@@ -87,17 +87,21 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 found: Vec::new(),
                 next: None,
                 closer,
+                responder: None,
             },
             Request::Store { entries, .. } => Response::Stored {
                 verdicts: vec![kad_core::Verdict::Full; entries.len()],
                 closer,
+                responder: None,
             },
             Request::Offer { entries } => Response::Stored {
                 verdicts: vec![kad_core::Verdict::Full; entries.len()],
                 closer,
+                responder: None,
             },
             Request::Compare { parts } => Response::Compared {
                 differences: vec![kad_core::replication::summary::Difference::Same; parts.len()],
+                responder: None,
             },
             Request::Fetch { .. } => Response::Fetched {
                 records: Vec::new(),
@@ -106,6 +110,7 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 free: u64::MAX,
                 storing_nodes: 1,
             }),
+            Request::Roster(_) => Response::Rejected(kad_core::protocol::Rejection::Unsupported),
             Request::Call(_) => Response::Called {
                 answer: kad_core::protocol::CallAnswer::NoHandler,
                 closer,

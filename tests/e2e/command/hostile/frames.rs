@@ -75,7 +75,7 @@ async fn malformed_frames_are_refused_with_a_reason() {
         Rejection::Unsupported,
         "another version"
     );
-    for kind in [0, 11, 0x7f, 0x81, 0xff] {
+    for kind in [0, 12, 0x7f, 0x81, 0xff] {
         assert_eq!(
             refused(&[1, kind, 0, 0]).await,
             Rejection::Unsupported,

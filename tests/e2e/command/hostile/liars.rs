@@ -46,6 +46,7 @@ fn values(found: Vec<Found>, closer: Vec<Contact<NodeAddress>>) -> Bytes {
         found,
         next: None,
         closer,
+        responder: None,
     })
 }
 
@@ -85,6 +86,7 @@ fn lies() -> Vec<(&'static str, Bytes)> {
             encoded(&Response::Stored {
                 verdicts: vec![Verdict::Stored],
                 closer: Vec::new(),
+                responder: None,
             }),
         ),
         ("a question", frame(&Request::Ping)),
@@ -184,6 +186,7 @@ async fn holder() -> Node {
     let asked = Request::Store {
         entries,
         is_passed_on: false,
+        deployment: None,
     };
     match answer_to(&from, holder.local(), frame(&asked), &asked).await {
         Response::Stored { verdicts, .. } => assert_eq!(verdicts, [Verdict::Stored; 2]),

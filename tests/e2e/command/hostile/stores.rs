@@ -48,6 +48,7 @@ fn store(entries: Vec<StoreEntry>) -> Request {
     Request::Store {
         entries,
         is_passed_on: false,
+        deployment: None,
     }
 }
 

@@ -169,6 +169,7 @@ fn junk(swarm: &Swarm, keys: usize) -> Request {
     Request::Store {
         entries: (0..64).map(|number: usize| pair(number).into()).collect(),
         is_passed_on: false,
+        deployment: None,
     }
 }
 

@@ -83,6 +83,7 @@ impl Generator {
             }
             Request::Compare { parts } => Response::Compared {
                 differences: parts.iter().map(|_| self.difference()).collect(),
+                responder: None,
             },
             Request::Fetch { .. } => Response::Fetched {
                 records: Vec::from_iter(self.replay()),
@@ -91,6 +92,10 @@ impl Generator {
                 free: one(&mut self.rng, &[0, u64::MAX]),
                 storing_nodes: self.rng.random(),
             }),
+            Request::Roster(message) => Response::Roster {
+                message,
+                machines: Vec::new(),
+            },
             Request::Call(call) => Response::Called {
                 answer: one(&mut self.rng, &call_answers()),
                 closer: call
@@ -123,6 +128,7 @@ impl Generator {
         Response::Stored {
             verdicts: vec![one(&mut self.rng, &self.tactics.verdicts); count],
             closer: self.contacts(own, key),
+            responder: None,
         }
     }
 
@@ -160,6 +166,7 @@ impl Generator {
             next,
             coverage: one(&mut self.rng, &self.tactics.coverages),
             closer: self.contacts(own, query.key),
+            responder: None,
         }
     }
 
@@ -267,7 +274,7 @@ impl Generator {
             }),
             Request::Store { .. } => Request::Store {
                 entries: vec![StoreEntry::new(replay.clone(), number); 20],
-                is_passed_on: self.rng.random(),
+                is_passed_on: self.rng.random(), deployment: None
             },
             Request::Offer { .. } => Request::Offer {
                 entries: vec![Offered {
@@ -282,6 +289,7 @@ impl Generator {
             Request::Fetch { .. } => Request::Fetch { segment, marks: vec![replay.mark()] },
             Request::Space => Request::Space,
             Request::Forget { .. } => Request::Forget { id: victim },
+            Request::Roster(_) => Request::Roster(key.to_bytes().to_vec().into()),
             Request::Call(_) => Request::Call(Call {
                 protocol: "junk".into(),
                 key: number.map(|_| key),
@@ -306,6 +314,7 @@ impl Generator {
         Request::Store {
             entries: (0..32).map(record).collect(),
             is_passed_on,
+            deployment: None,
         }
     }
 

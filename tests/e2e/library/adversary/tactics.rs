@@ -260,6 +260,7 @@ fn rejections() -> Vec<Rejection> {
         Rejection::Malformed => Rejection::Malformed,
         Rejection::ClientMode => Rejection::ClientMode,
         Rejection::StoresNothing => Rejection::StoresNothing,
+        Rejection::OtherCluster => Rejection::OtherCluster,
     })
 }
 

@@ -13,7 +13,6 @@ use kad_net::{Transport as _, WireAddress as _};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::ClusterCheck;
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::WeakDriverHandle;
 use crate::environment::Environment;
@@ -37,11 +36,8 @@ pub(crate) struct BootstrapNodes {
     pub(crate) transport: Arc<NodeTransport>,
     pub(crate) engine: WeakDriverHandle,
     pub(crate) environment: Environment,
-    /// The ids by the index of their peer. `None` in a closed network, where the certificates say
-    /// which nodes exist.
-    pub(crate) ids: Option<Mutex<BTreeMap<usize, Ids>>>,
-    /// `None` unless this node is a machine of a cluster that admits any node.
-    pub(crate) cluster_check: Option<ClusterCheck>,
+    /// The ids by the index of their peer.
+    pub(crate) ids: Mutex<BTreeMap<usize, Ids>>,
 }
 
 /// One address of the peer with this index.
@@ -82,12 +78,10 @@ impl BootstrapNodes {
         let mut sockets = self.peers[index].resolve().await?;
         sockets.sort_by_cached_key(|_| self.environment.random::<4>());
 
-        if let Some(all) = &self.ids {
-            let mut all = all.lock();
-            let earlier = all.remove(&index).unwrap_or_default();
-            let with_id = |socket: &SocketAddr| (*socket, earlier.get(socket).copied().flatten());
-            all.insert(index, sockets.iter().map(with_id).collect());
-        }
+        let mut all = self.ids.lock();
+        let earlier = all.remove(&index).unwrap_or_default();
+        let with_id = |socket: &SocketAddr| (*socket, earlier.get(socket).copied().flatten());
+        all.insert(index, sockets.iter().map(with_id).collect());
         Ok(sockets
             .into_iter()
             .map(|socket| Target { index, socket })
@@ -98,13 +92,6 @@ impl BootstrapNodes {
     pub(super) async fn identify(&self, target: Target) -> Result<Contact<NodeAddress>, PeerError> {
         let peer = &self.peers[target.index];
         let result = identify_socket(&self.transport, peer, target.socket).await;
-        if let (Ok(contact), Some(check)) = (&result, &self.cluster_check) {
-            check
-                .run(self, contact)
-                .await
-                .map_err(|kind| peer.error(kind))?;
-        }
-
         let id = match &result {
             Ok(contact) => contact.id,
             Err(error) if matches!(error.kind, PeerErrorKind::ThisNode) => {
@@ -112,19 +99,17 @@ impl BootstrapNodes {
             }
             Err(_) => return result,
         };
-        if let Some(all) = &self.ids {
-            all.lock()
-                .entry(target.index)
-                .or_default()
-                .insert(target.socket, Some(id));
-        }
+        self.ids
+            .lock()
+            .entry(target.index)
+            .or_default()
+            .insert(target.socket, Some(id));
         result
     }
 
     /// Passes the ids to the state machine, which is not alone while one of these nodes is missing.
     async fn report(&self) {
-        let Some(all) = &self.ids else { return };
-        let of_peer = |index| nodes_of_name(all.lock().entry(index).or_default());
+        let of_peer = |index| nodes_of_name(self.ids.lock().entry(index).or_default());
         let ids = (0..self.peers.len()).flat_map(of_peer).collect();
         let input = Input::SetBootstrapNodes { ids };
         // The next query notices a driver that has stopped.

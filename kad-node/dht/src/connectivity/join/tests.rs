@@ -31,8 +31,7 @@ fn bootstrap_nodes(
         transport: admitting_all(transport),
         engine: engine.downgrade(),
         environment: Environment::default(),
-        ids: None,
-        cluster_check: None,
+        ids: Default::default(),
     }
 }
 
@@ -96,6 +95,8 @@ impl Fixture {
                     command: Command::Ping { .. },
                     ..
                 } => {}
+                DriverCommand::Input(kad_core::Input::SetBootstrapNodes { .. })
+                | DriverCommand::Inspect(_) => {}
                 other => return other,
             }
         }

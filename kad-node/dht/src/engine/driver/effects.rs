@@ -13,6 +13,7 @@ use kad_core::{
 };
 use kad_net::quic::NodeAddress;
 use kad_net::{Reply as _, Transport};
+use kad_store::Store;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -152,6 +153,28 @@ impl Driver {
                 let is_queued = storage.expire(now, limit, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
+            // A standalone node is a new cluster at each start, so that it can join any cluster later.
+            StoreOp::SaveRoster { .. } if self.parts.is_standalone => Some(StoreReply::RosterSaved),
+            StoreOp::SaveRoster { state } => {
+                let network = self.parts.rpc.codec.rules().network;
+                let save = move |store: &mut Store| {
+                    store.save_roster(network, &state)?;
+                    Ok(StoreReply::RosterSaved)
+                };
+                (!storage.run(save, self.on_written(id))).then_some(StoreReply::Failed)
+            }
+            StoreOp::LoadRoster => {
+                let network = self.parts.rpc.codec.rules().network;
+                let is_temporary = self.parts.is_temporary;
+                let load = move |store: &mut Store| {
+                    let mut reply = store.load_roster(network)?;
+                    if let StoreReply::Roster { is_durable, .. } = &mut reply {
+                        *is_durable &= !is_temporary;
+                    }
+                    Ok(reply)
+                };
+                (!storage.run(load, self.on_written(id))).then_some(StoreReply::Failed)
+            }
             StoreOp::Check { record, purpose } => return self.check(id, record, purpose),
             StoreOp::EndLease { slot } => return self.end_lease(id, slot),
             op => {
@@ -254,6 +277,15 @@ impl Driver {
                 let own = *self.parts.network_kind.borrow();
                 tracing::warn!(%own, %peers, "peers are set up for another kind of network; give all nodes the same kind");
             }
+            Event::RosterChanged => self.log_roster(),
+            Event::StoreRestored => {
+                tracing::warn!(
+                    "the store is older than peers have seen it, as after a restore; the node copies the cluster's records before it votes again"
+                );
+            }
+            Event::OtherCluster(ref peer) => {
+                tracing::warn!(id = %peer.id, address = %peer.address, "a peer belongs to another cluster of the same name, and is ignored");
+            }
             Event::RepublishDue(ref record) => {
                 tracing::warn!(key = %record.key(), "a leased record is not republished, as this node lacks the key that has signed it");
             }
@@ -276,6 +308,24 @@ impl Driver {
 
         // Sending fails only if there are no subscribers, which is fine.
         let _ = self.parts.events.send(event);
+    }
+
+    fn log_roster(&self) {
+        let Some(roster) = self.parts.machine.roster() else {
+            return;
+        };
+        let voters = roster
+            .machines
+            .iter()
+            .filter(|machine| machine.role.has_vote());
+        let voters = voters.count();
+        let learners = roster.machines.len() - voters;
+        let version = roster.version;
+        if roster.role.is_some() && version > 0 && !roster.is_changing() {
+            tracing::info!(version, voters, learners, "the roster has changed");
+        } else {
+            tracing::debug!(version, voters, learners, "the roster has changed");
+        }
     }
 
     /// Dials an address that a peer has for this node's id. The transport detects whether another

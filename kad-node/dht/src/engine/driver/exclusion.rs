@@ -15,8 +15,15 @@ impl Driver {
             .chain(machine.table().surplus())
             .map(|entry| entry.contact);
         let storing_nodes = machine.storing_nodes().iter().map(|node| &node.contact);
+        let machines = machine
+            .roster()
+            .into_iter()
+            .flat_map(|roster| roster.machines);
+        let machines = machines.filter_map(|listed| Some(Contact::new(listed.id, listed.address?)));
+        let machines = Vec::from_iter(machines);
         let excluded = contacts
             .chain(storing_nodes)
+            .chain(&machines)
             .filter(|peer| self.is_excluded(peer));
         for id in Vec::from_iter(excluded.map(|peer| peer.id)) {
             self.feed(Input::Exclude { id });

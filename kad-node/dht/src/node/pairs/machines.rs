@@ -1,17 +1,17 @@
-//! Finds all storing nodes of a cluster, and asks them for pages of their pairs.
+//! Asks the machines of a cluster for pages of their pairs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures::future::join;
 use futures::stream::{self, StreamExt as _};
-use kad_core::record::MAX_RECORD;
-use kad_core::replication::summary::Prefix;
-use kad_core::{Contact, Kademlia, Key, NodeId, QueryError};
+use kad_core::cluster::MachineRole;
+use kad_core::record::ReplicaClass;
+use kad_core::{Contact, Key};
 use kad_net::quic::NodeAddress;
 
 use super::PairsError;
 use crate::engine::pairs::{self, Page, Visit};
+use crate::node::Roster;
 use crate::{CallError, Node, NodeError};
 
 /// The nodes that are asked concurrently.
@@ -26,8 +26,6 @@ struct Machine {
     /// The last key that its pages have covered.
     position: Key,
     has_failed: bool,
-    /// Whether repair may have withheld pairs from it for lack of space.
-    is_full: bool,
 }
 
 /// The storing nodes of a cluster.
@@ -35,7 +33,7 @@ pub(super) struct Machines {
     answering: Vec<Machine>,
     /// Their number, with the nodes that are absent or have failed.
     pub(super) nodes: usize,
-    k: usize,
+    roster: Roster,
 }
 
 impl Machine {
@@ -71,69 +69,53 @@ impl Machine {
             contact,
             position: Page::START,
             has_failed: false,
-            is_full: false,
         };
         let nothing = Visit::List {
             prefix: Bytes::new(),
         }
         .encode(Page::END);
 
-        let (answer, free) = join(machine.call(node, nothing), machine.free_bytes(node)).await;
-        match answer {
+        match machine.call(node, nothing).await {
             Err(CallError::NoHandler) => return None,
             answer => machine.has_failed = answer.is_err(),
         }
-        machine.is_full = free.is_none_or(|free| free < MAX_RECORD as u64);
         Some(machine)
-    }
-
-    async fn free_bytes(&self, node: &Node) -> Option<u64> {
-        if self.contact.id == node.id() {
-            return Some(node.inner.storage.stats().free_bytes);
-        }
-        let space = node.diagnostics().space(self.contact.clone()).await;
-        space.ok().map(|space| space.free)
     }
 }
 
 impl Machines {
     pub(super) async fn find(node: &Node) -> Result<Self, PairsError> {
-        let mut servers = find_servers(node).await?;
-        if node.is_storing() {
-            servers.insert(node.id(), node.local().clone());
-        }
-        let probes = Vec::from_iter(
-            servers
-                .into_values()
-                .map(|contact| Machine::probe(node, contact)),
-        );
+        let roster = node.refresh_roster().await?;
+        let roster = roster.filter(|roster| roster.deployment.is_some());
+        let roster = roster.ok_or_else(|| NodeError::from(kad_core::QueryError::NoRoster))?;
+
+        // A learner has no records of the cluster, unless it has been a voter or has brought its own.
+        let machines = roster.machines.iter();
+        let counted =
+            machines.filter(|machine| machine.is_answering || machine.role != MachineRole::Learner);
+        let absent = counted
+            .clone()
+            .filter(|machine| !machine.is_answering)
+            .count();
+        let contacts = counted
+            .filter(|machine| machine.is_answering)
+            .filter_map(|machine| {
+                if machine.id == node.id() {
+                    return Some(node.local().clone());
+                }
+                Some(Contact::new(machine.id, machine.address.clone()?))
+            });
+
+        let probes = Vec::from_iter(contacts.map(|contact| Machine::probe(node, contact)));
         let probed: Vec<_> = stream::iter(probes)
             .buffer_unordered(PARALLEL_CALLS)
             .collect()
             .await;
         let answering = Vec::from_iter(probed.into_iter().flatten());
-
-        node.cluster().count_storing_nodes().await?;
-        let engine = &node.inner.engine;
-        let known = engine
-            .inspect(|machine| machine.storing_nodes().to_vec())
-            .await?;
-        let counted = engine.inspect(Kademlia::count_storing_nodes).await?;
-        let is_cut_off = engine.inspect(Kademlia::is_cut_off).await?;
-
-        // Only a storing node is notified when a machine leaves.
-        let is_found = |id| answering.iter().any(|machine| machine.contact.id == id);
-        let absent = known
-            .iter()
-            .filter(|known| node.is_storing() && !is_found(known.contact.id))
-            .count();
-
-        // A node of a large cluster counts only the machines near its own id.
-        let nodes = counted.max(answering.len() + absent.max(is_cut_off.into()));
         Ok(Self {
+            nodes: answering.len() + absent,
             answering,
-            nodes,
-            k: node.inner.config.k,
+            roster,
         })
     }
 
@@ -160,36 +142,26 @@ impl Machines {
             .collect())
     }
 
-    /// Fails if the silent nodes are a majority of a replica set, which is all that a write needs.
+    /// Fails unless the nodes that still answer are a read quorum for each key.
     pub(super) fn check_coverage(&mut self) -> Result<(), PairsError> {
-        // A read needs a majority too, so half of a small cluster is not enough.
-        self.check(self.nodes.min(self.k).saturating_sub(1) / 2)?;
-
-        // As in a read, full nodes do not make up for two or more silent nodes that are a
-        // majority of the other nodes.
-        let silent = self.nodes - self.answering.len();
-        let full = self.answering.iter().filter(|machine| machine.is_full);
-        let full = full.count();
-        if self.nodes <= self.k && silent > (self.answering.len() - full).max(1) {
-            return Err(PairsError::Full {
-                full,
-                silent,
-                nodes: self.nodes,
-            });
-        }
-        Ok(())
+        self.answering.retain(|machine| !machine.has_failed);
+        let answers = |id| {
+            self.answering
+                .iter()
+                .any(|machine| machine.contact.id == id)
+        };
+        self.check(self.roster.is_covered_by(ReplicaClass::KeyValue, answers))
     }
 
     pub(super) fn check_all_answer(&mut self) -> Result<(), PairsError> {
-        self.check(0)
+        self.answering.retain(|machine| !machine.has_failed);
+        self.check(self.answering.len() == self.nodes)
     }
 
-    fn check(&mut self, may_be_silent: usize) -> Result<(), PairsError> {
-        self.answering.retain(|machine| !machine.has_failed);
-        let answering = self.answering.len();
-        if answering == 0 || self.nodes - answering > may_be_silent {
+    fn check(&self, is_enough: bool) -> Result<(), PairsError> {
+        if !is_enough || self.answering.is_empty() {
             return Err(PairsError::Unanswered {
-                answering,
+                answering: self.answering.len(),
                 nodes: self.nodes,
             });
         }
@@ -253,31 +225,4 @@ impl ClusterKeys {
             self.machines.check_coverage()?;
         }
     }
-}
-
-/// All other servers that answer. A lookup has found all nodes under a prefix if it has also found
-/// a node outside of it; otherwise both halves of the prefix get lookups of their own.
-async fn find_servers(node: &Node) -> Result<BTreeMap<NodeId, Contact<NodeAddress>>, NodeError> {
-    let mut servers = BTreeMap::new();
-    let mut prefixes = vec![Prefix::ALL];
-    while let Some(prefix) = prefixes.pop() {
-        let closest = match node.closest(prefix.first()).await {
-            Ok(closest) => closest.contacts,
-            Err(NodeError::Query(QueryError::NoContacts | QueryError::Unanswered))
-                if servers.is_empty() =>
-            {
-                break;
-            }
-            Err(error) => return Err(error),
-        };
-
-        let inside = closest
-            .iter()
-            .filter(|contact| prefix.contains(contact.id.to_key()));
-        if inside.count() >= node.inner.config.k {
-            prefixes.extend(prefix.halves().into_iter().flatten());
-        }
-        servers.extend(closest.into_iter().map(|contact| (contact.id, contact)));
-    }
-    Ok(servers)
 }

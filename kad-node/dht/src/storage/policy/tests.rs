@@ -62,6 +62,7 @@ async fn refused_records_are_removed_from_a_store_request() {
     let request = Request::Store {
         entries: entries.iter().cloned().map(Into::into).collect(),
         is_passed_on: false,
+        deployment: None,
     };
     let Request::Store {
         entries: filtered, ..
@@ -89,6 +90,7 @@ async fn refused_records_are_removed_from_responses() {
         found: all.into_iter().cloned().map(Found::Record).collect(),
         next: None,
         closer: Vec::new(),
+        responder: None,
     };
     let Response::Values { found, .. } = policy.filter_response(values, &peer()).await else {
         panic!("it is another answer now")

@@ -1,9 +1,10 @@
 //! A set of voters, and the holders and quorums that follow from it.
 
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::quorum::Quorums;
+use super::Quorums;
 use crate::record::ReplicaClass;
 use crate::{Key, NodeId};
 
@@ -33,7 +34,7 @@ impl Voter {
 
 /// One or more voters with different node ids, in the order of these ids.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct VoterSet(Vec<Voter>);
+pub struct VoterSet(Arc<[Voter]>);
 
 impl VoterSet {
     /// The set of these voters; `None` if there is no voter, or if two voters have one node id.
@@ -41,7 +42,7 @@ impl VoterSet {
     pub fn new(mut voters: Vec<Voter>) -> Option<Self> {
         voters.sort_unstable();
         let are_distinct = voters.is_sorted_by(|one, next| one.machine.id < next.machine.id);
-        (are_distinct && !voters.is_empty()).then_some(Self(voters))
+        (are_distinct && !voters.is_empty()).then(|| Self(voters.into()))
     }
 
     /// The voters.
@@ -65,19 +66,23 @@ impl VoterSet {
     #[must_use]
     pub fn holders(&self, key: Key, class: ReplicaClass, replicas: usize) -> Vec<Machine> {
         let mut holders = Vec::from_iter(self.with_class(class));
-        holders.sort_unstable_by_key(|machine| machine.id.distance(key));
-        holders.truncate(replicas);
+        let distance = |machine: &Machine| machine.id.distance(key);
+        if replicas < holders.len() {
+            holders.select_nth_unstable_by_key(replicas, distance);
+            holders.truncate(replicas);
+        }
+        holders.sort_unstable_by_key(distance);
         holders
     }
 
-    pub(super) fn with_class(&self, class: ReplicaClass) -> impl Iterator<Item = Machine> {
+    pub(crate) fn with_class(&self, class: ReplicaClass) -> impl Iterator<Item = Machine> {
         let voters = self.iter().filter(move |voter| voter.holds(class));
         voters.map(|voter| voter.machine)
     }
 
     /// Whether the `chosen` voters are a quorum, for reads and for writes, among the `k` holders of
     /// every key of a class. That is true of a class without holders.
-    pub(super) fn has_quorums(
+    pub(crate) fn has_quorums(
         &self,
         class: ReplicaClass,
         k: usize,
