@@ -423,20 +423,27 @@ class TestSpace:
             finally:
                 self.daemons.stop()
 
-    async def test_a_killed_node_counts_until_it_is_forgotten_and_a_running_one_counts_again(self, start):
+    async def wait_for_voters(self, contact, nodes):
+        async with asyncio.timeout(SETTLE_SECONDS):
+            while True:
+                roster = await self.client.roster_at(contact)
+                if roster and not roster.incoming and {voter.id for voter in roster.voters} == {n.id for n in nodes}:
+                    return roster
+                await asyncio.sleep(0.1)
+
+    async def test_a_killed_node_is_a_voter_until_it_is_forgotten(self, start):
         first, second, third = await start((3, "--max-storage", "50MB", "--network-kind", "cluster"))
-        async with asyncio.timeout(SETTLE_SECONDS):
-            while (space := await self.client.space_at(first)).storing_nodes < 3:
-                await asyncio.sleep(0.1)
-        assert 40_000_000 < space.free <= 50_000_000
-        await self.client.forget_at(first, second.id)
-        async with asyncio.timeout(SETTLE_SECONDS):
-            while (await self.client.space_at(first)).storing_nodes < 3:
-                await asyncio.sleep(0.1)
+        before = await self.wait_for_voters(first, [first, second, third])
+        assert 40_000_000 < (await self.client.space_at(first)).free <= 50_000_000
         self.daemons.nodes[2].process.kill()
         await asyncio.to_thread(self.daemons.nodes[2].process.wait, SETTLE_SECONDS)
         assert (await self.client.space_at(first)).storing_nodes == 3
-        assert (await self.client.forget_at(first, third.id)).storing_nodes == 2
+
+        for node in first, second:
+            await self.client.forget_at(node, third.id)
+        after = await self.wait_for_voters(second, [first, second])
+        assert after.deployment == before.deployment
+        assert after.version > before.version
 
     async def test_an_open_network_counts_no_storing_nodes(self, start):
         first, second = await start((2, "--network-kind", "open"))

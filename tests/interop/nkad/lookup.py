@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from . import files, holders, records, wire
+from . import files, holders, records, roster, wire
 from .records import Identity, Immutable, Network, Pair, Provider, Record, SignedRecord, Typed, distance
 from .transport import Busy, Connection, NoAnswer, StreamWasReset, Unreachable
 from .wire import Contact, Digest, Entry, FindNode, FindValue, Ping, RecordKind, Stored, Verdict, Want
@@ -95,6 +95,11 @@ class Client:
     async def forget_at(self, contact: Contact, node: bytes) -> wire.FreeSpace:
         """Notifies `contact` that a storing node is gone for good."""
         return await self._ask(contact, wire.Forget(node), wire.FreeSpace)
+
+    async def roster_at(self, contact: Contact) -> roster.Roster | None:
+        """The roster of the cluster of `contact`; None before the cluster is founded."""
+        request = wire.RosterRequest(roster.status_request(self.identity.id, int(time.time())))
+        return roster.roster_in((await self._ask(contact, request, wire.RosterAnswer)).message)
 
     async def watch_at(self, contact: Contact, cursor: int | None, kind: int, key: bytes) -> wire.Changes:
         """The records are not verified."""

@@ -44,6 +44,8 @@ MAX_PROTOCOL = 64
 MAX_CALL_BYTES = 262144
 MAX_METADATA = 4096
 MAX_PROOF = 512
+MAX_ROSTER_BYTES = 192 * 1024
+MAX_MACHINES = 255
 
 EXTENSION_PEER_RECORD = 1
 EXTENSION_EXTERNAL_ADDRESS = 2
@@ -254,8 +256,8 @@ def write_contacts(to: Writer, contacts: list[Contact]) -> None:
     to.list(contacts, lambda contact: contact.write(to))
 
 
-def read_contacts(source: Reader) -> list[Contact]:
-    return source.list(MAX_CONTACTS, SMALLEST_CONTACT, lambda: Contact.read(source))
+def read_contacts(source: Reader, maximum: int = MAX_CONTACTS) -> list[Contact]:
+    return source.list(maximum, SMALLEST_CONTACT, lambda: Contact.read(source))
 
 
 @dataclass(frozen=True)
@@ -393,6 +395,7 @@ class Reason(IntEnum):
     MALFORMED = 2
     CLIENT_MODE = 3
     STORES_NOTHING = 4
+    OTHER_CLUSTER = 5
 
 
 # Section 7: messages. Each class reads and writes its body.
@@ -800,6 +803,34 @@ class FreeSpace:
 
 
 @dataclass(frozen=True)
+class RosterRequest:
+    KIND: ClassVar[int] = 0x0B
+    message: bytes
+
+    def write(self, to: Writer) -> None:
+        to.list_of_bytes(self.message)
+
+    @staticmethod
+    def read(source: Reader) -> RosterRequest:
+        return RosterRequest(source.list_of_bytes(MAX_ROSTER_BYTES))
+
+
+@dataclass(frozen=True)
+class RosterAnswer:
+    KIND: ClassVar[int] = 0x8B
+    message: bytes
+    machines: list[Contact]
+
+    def write(self, to: Writer) -> None:
+        to.list_of_bytes(self.message)
+        write_contacts(to, self.machines)
+
+    @staticmethod
+    def read(source: Reader) -> RosterAnswer:
+        return RosterAnswer(source.list_of_bytes(MAX_ROSTER_BYTES), read_contacts(source, MAX_MACHINES))
+
+
+@dataclass(frozen=True)
 class Watch:
     KIND: ClassVar[int] = 0x10
     cursor: int | None
@@ -945,8 +976,11 @@ class Rejected:
         return Rejected(source.u8())
 
 
-Request = Ping | FindNode | FindValue | Store | Offer | Compare | Fetch | Space | Forget | Watch | Call | Introduce
-DhtAnswer = Pong | Nodes | Values | Stored | Compared | Fetched | FreeSpace | Changes | Called
+DhtRequest = (
+    Ping | FindNode | FindValue | Store | Offer | Compare | Fetch | Space | Forget | RosterRequest | Watch | Call
+)
+Request = DhtRequest | Introduce
+DhtAnswer = Pong | Nodes | Values | Stored | Compared | Fetched | FreeSpace | RosterAnswer | Changes | Called
 Answer = DhtAnswer | Introduction | NotAdmitted | Rejected
 REQUESTS = {kind.KIND: kind for kind in get_args(Request)}
 ANSWERS = {kind.KIND: kind for kind in get_args(Answer)}
