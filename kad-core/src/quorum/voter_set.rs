@@ -88,6 +88,28 @@ impl VoterSet {
         k: usize,
         chosen: impl Fn(Machine) -> bool,
     ) -> bool {
+        self.has_at_least(class, k, chosen, |quorums| quorums.read.max(quorums.write))
+    }
+
+    /// Whether each quorum of every key of a class includes one of the `chosen` voters.
+    pub(crate) fn meets_quorums(
+        &self,
+        class: ReplicaClass,
+        k: usize,
+        chosen: impl Fn(Machine) -> bool,
+    ) -> bool {
+        self.has_at_least(class, k, chosen, |quorums| {
+            quorums.holders + 1 - quorums.read.min(quorums.write)
+        })
+    }
+
+    fn has_at_least(
+        &self,
+        class: ReplicaClass,
+        k: usize,
+        chosen: impl Fn(Machine) -> bool,
+        needed: fn(Quorums) -> usize,
+    ) -> bool {
         let voters = self
             .with_class(class)
             .map(|machine| (machine.id, chosen(machine)));
@@ -97,7 +119,7 @@ impl VoterSet {
         }
 
         let quorums = Quorums::of_named_holders(voters.len().min(k));
-        fewest_chosen(&voters, k)[quorums.holders] >= quorums.read.max(quorums.write)
+        fewest_chosen(&voters, k)[quorums.holders] >= needed(quorums)
     }
 }
 

@@ -250,7 +250,19 @@ impl Roster {
     ) -> bool {
         self.incoming.as_ref().is_some_and(|incoming| {
             let mut classes = self.moving_classes().into_iter();
-            classes.all(|class| incoming.has_quorums(class, k, copied))
+            classes.all(|class| incoming.meets_quorums(class, k, copied))
+        })
+    }
+
+    /// Whether the `chosen` incoming voters are a quorum for all records that move.
+    pub(super) fn has_incoming_quorums(
+        &self,
+        k: usize,
+        chosen: impl Fn(Machine) -> bool + Copy,
+    ) -> bool {
+        self.incoming.as_ref().is_some_and(|incoming| {
+            let mut classes = self.moving_classes().into_iter();
+            classes.all(|class| incoming.has_quorums(class, k, chosen))
         })
     }
 

@@ -151,7 +151,10 @@ impl Planner<'_> {
         if incoming.machines().any(is_lost_learner) && !self.roster.is_recovering() {
             return Some(Change::Abort);
         }
-        if self.roster.has_enough_copies(self.k, has_copied) && !incoming.machines().any(is_copying)
+        let is_usable = |machine| has_copied(machine) || self.presence(machine).answers();
+        if self.roster.has_enough_copies(self.k, has_copied)
+            && self.roster.has_incoming_quorums(self.k, is_usable)
+            && !incoming.machines().any(is_copying)
         {
             return Some(Change::Finish);
         }
@@ -164,6 +167,7 @@ impl Planner<'_> {
     fn can_finish(&self, joint: &Roster) -> bool {
         let answers = |machine| self.presence(machine).answers();
         joint.has_enough_sources(self.k, answers)
+            && joint.has_incoming_quorums(self.k, answers)
             && joint.has_enough_copies(self.k, |machine| self.can_copy(machine))
     }
 
