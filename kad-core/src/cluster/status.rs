@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::Cluster;
 use super::peers::{Peer, Reach};
 use crate::protocol::{DeploymentId, MAX_MACHINES};
-use crate::quorum::{Machine, majority};
+use crate::quorum::{Machine, VoterSet, majority};
 use crate::record::ReplicaClass;
 use crate::roster::{MIN_VOTERS, Role, Roster};
 use crate::{Address, Contact, Duration, NodeId};
@@ -31,7 +31,8 @@ pub struct RosterStatus<A> {
     pub has_left: bool,
     /// Whether this node has a roster, and neither waits for its vote nor copies its records.
     pub is_settled: bool,
-    /// Whether a majority of the voters answers.
+    /// Whether a majority of the voters answers, and also of the holders of each key. Otherwise the
+    /// roster cannot change.
     pub has_majority: bool,
     /// Whether the survivors of a recovery still copy each other's records.
     pub is_recovering: bool,
@@ -158,7 +159,7 @@ impl<A: Address> Cluster<A> {
             is_candidate: self.is_candidate(),
             has_left: self.has_left,
             is_settled: self.is_settled(),
-            has_majority: self.has_majority(),
+            has_majority: self.has_majority() && self.has_quorums(),
             is_recovering: roster.is_some_and(Roster::is_recovering),
             missing_founders: if is_founding {
                 self.count_missing_founders()
@@ -215,23 +216,33 @@ impl<A: Address> Cluster<A> {
         peer.is_some_and(|peer| peer.answers_as(machine)) && !self.is_foreign(machine.id)
     }
 
-    /// Whether a majority of each set of voters answers. A node asks only a few voters of a large
-    /// cluster, and assumes that the others answer.
+    /// Whether a majority of each set of voters answers.
     pub(crate) fn has_majority(&self) -> bool {
         let Some(roster) = &self.roster else {
             return false;
         };
         roster.voter_sets().all(|voters| {
-            let count = voters.machines().count();
-            let is_assumed = |voter: Machine| {
-                let peer = self.peers.get(voter.id);
-                count > self.config.k && peer.is_some_and(|peer| peer.reach == Reach::Unknown)
-            };
             let present = voters
                 .machines()
-                .filter(|&voter| self.answers(voter) || is_assumed(voter));
-            present.count() >= majority(count)
+                .filter(|&voter| self.is_present(voter, voters));
+            present.count() >= majority(voters.machines().count())
         })
+    }
+
+    /// Whether a quorum of the holders of each key answers.
+    fn has_quorums(&self) -> bool {
+        let mut sets = self.roster.iter().flat_map(Roster::voter_sets);
+        sets.all(|voters| {
+            let is_present = |voter| self.is_present(voter, voters);
+            voters.has_quorums(ReplicaClass::All, self.config.k, is_present)
+        })
+    }
+
+    /// A node asks only a few voters of a large cluster, and assumes that the others answer.
+    fn is_present(&self, voter: Machine, voters: &VoterSet) -> bool {
+        let is_large = voters.machines().count() > self.config.k;
+        let peer = self.peers.get(voter.id);
+        self.answers(voter) || is_large && peer.is_some_and(|peer| peer.reach == Reach::Unknown)
     }
 
     /// Whether this node has a roster, and its vote unless it is not due to have one.

@@ -337,6 +337,28 @@ fn a_new_machine_at_the_address_of_a_dead_voter_replaces_it_without_a_wait() {
 }
 
 #[test]
+fn a_large_cluster_is_recovered_if_only_some_keys_have_lost_their_majority() {
+    run(async |network| {
+        let mut nodes = Vec::new();
+        for number in 0..7 {
+            let builder = machine(number).parameters(kad_node::Parameters::default().with_k(3));
+            let builder = (0..7).map(address).fold(builder, Builder::bootstrap);
+            nodes.push(network.spawn_at(address(number), builder).await.unwrap());
+        }
+        network.sleep(MINUTE).await;
+        nodes.sort_by_key(Node::id);
+        join_all(nodes[..3].iter().map(|node| network.crash(node))).await;
+
+        let survivor = &nodes[3];
+        let forgotten = survivor.cluster().forget(nodes[0].id()).await;
+        assert!(matches!(forgotten, Err(ForgetError::NoMajority)));
+        assert_eq!(survivor.cluster().recover().await.unwrap().len(), 3);
+        fill(survivor, "new").await;
+        assert_has_all(&nodes[4], "new").await;
+    });
+}
+
+#[test]
 fn clients_and_temporary_nodes_never_vote_beside_a_disk() {
     run(async |network| {
         let first = network.spawn_at(address(0), machine(0)).await.unwrap();

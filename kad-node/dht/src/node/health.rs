@@ -217,9 +217,9 @@ impl fmt::Display for HealthProblem {
             Self::CutOff => {
                 f.write_str("the node is cut off from its peers, so writes have no quorum")
             }
-            Self::NoMajority => f.write_str(
-                "fewer than a majority of the voters answer, so reads and writes have no quorum",
-            ),
+            Self::NoMajority => {
+                f.write_str("too few voters answer, so reads and writes have no quorum")
+            }
             Self::NoRoster(missing) => NotReady::NoRoster(*missing).fmt(f),
             Self::HasLeft => {
                 f.write_str("the node has left its cluster, and stores nothing for it")

@@ -110,6 +110,9 @@ pub enum ForgetError {
     /// Without a majority of its voters, a cluster can only be [recovered](Cluster::recover).
     #[error("too few voters answer to change the roster")]
     NoMajority,
+    /// The node is still a voter. It is removed once the others have copied its records.
+    #[error("too many of the other voters cannot copy its records")]
+    NotTaken,
     /// This node has stopped.
     #[error(transparent)]
     Node(#[from] NodeError),
@@ -326,9 +329,14 @@ impl Cluster<'_> {
         let notified = self.notify_gone(id).await?;
         let is_removed =
             move |roster: &Roster| roster.machines.iter().all(|machine| machine.id != id);
-        self.node
-            .wait_for_roster(CHANGE_TIMEOUT, is_removed)
-            .await?;
+        let roster = self.node.wait_for_roster(CHANGE_TIMEOUT, is_removed);
+        let is_stuck = |roster: Roster| {
+            let is_voter = |machine: &MachineStatus<_>| machine.id == id && machine.role.has_vote();
+            !roster.is_changing() && roster.machines.iter().any(is_voter)
+        };
+        if roster.await?.is_some_and(is_stuck) {
+            return Err(ForgetError::NotTaken);
+        }
         Ok(notified)
     }
 

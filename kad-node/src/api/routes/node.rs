@@ -198,6 +198,8 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
         ForgetError::NoMajority => Problem::new(Code::QuorumNotMet, error).with_hint(
             "start the voters that do not answer; if most of them are gone for good, run 'kad-node admin recover'",
         ),
+        ForgetError::NotTaken => Problem::new(Code::Conflict, error)
+            .with_hint("they may be full; 'kad-node status' on each node says what to do"),
         ForgetError::Node(error) => error.into(),
         _ => Problem::new(Code::Internal, error),
     }
