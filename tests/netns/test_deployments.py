@@ -93,13 +93,14 @@ def test_each_address_of_a_name_is_a_bootstrap_node(site: Site) -> None:
         assert cause in failed.stderr and "firewall" not in failed.stderr, failed.stderr
 
 
-def test_the_first_pod_and_the_survivors_are_ready(site: Site) -> None:
+def test_three_pods_found_a_cluster_and_the_survivors_are_ready(site: Site) -> None:
     pods = [site.pod(f"pod{number}") for number in range(3)]
     for number, pod in enumerate(pods):
         pod.start(*CLUSTER, "--bootstrap", "kad:4000", "--metrics", "127.0.0.1:0", "--api", "127.0.0.1:0")
-        if number == 0:
-            assert pod.probe("readyz") == 503, "the name has no address"
+        if number < 2:
+            assert pod.probe("readyz") == 503, "fewer than three pods run"
         site.set_name("kad", *(started.client.address for started in pods[: number + 1]))
+    for pod in pods:
         until("the pod is ready", lambda pod=pod: pod.probe("readyz") == 200)
     first, second, third = pods
     first.wait_for(second.address, third.address)

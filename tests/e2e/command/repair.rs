@@ -128,12 +128,10 @@ impl Network {
 async fn replicas_lost_with_killed_nodes_are_restored_on_the_next_closest_and_on_new_nodes() {
     let mut network = Network::new(10, "1s");
     let keys = network.filled().await;
-    for machine in &mut network.machines.all[7..] {
-        machine.stop(Signal::SIGKILL);
-    }
-    // Otherwise the roster waits for them for ten minutes.
-    let (running, killed) = network.machines.all.split_at(7);
+    let (running, killed) = network.machines.all.split_at_mut(7);
     for machine in killed {
+        machine.stop(Signal::SIGKILL);
+        // Otherwise the roster waits for it for ten minutes.
         running[0].run(&["admin", "forget", &machine.id]).text();
     }
     network.until_most_are_whole(&keys).await;

@@ -126,6 +126,9 @@ impl Year {
                 self.settle();
                 let index = self.any();
                 self.machines.wipe(index);
+                if self.machines.all.len() == 2 {
+                    self.recover(1 - index);
+                }
                 self.wait_for_first_repair(index);
             }
         }
@@ -210,6 +213,7 @@ impl Year {
         until("the first repair begins", || {
             self.machines.all[index].figure("storage_used_bytes") > SIZES[2] as u64
         });
+        self.machines.wait_until_all_vote();
     }
 
     /// Gives two machines space, and waits until all are healthy.
@@ -267,9 +271,19 @@ impl Year {
         }
         let gone = self.machines.all.remove(index);
         let other = self.any();
+        if self.machines.all.len() == 1 {
+            return self.recover(other);
+        }
         self.machines.all[other]
             .run(&["admin", "forget", "--json", &gone.id])
             .json();
+    }
+
+    /// Continues with one of two machines, which is no majority.
+    fn recover(&self, survivor: usize) {
+        self.machines.all[survivor]
+            .run(&["admin", "recover"])
+            .text();
     }
 }
 
@@ -343,6 +357,7 @@ fn a_replacement_node_fetches_gigabytes_in_one_repair_and_is_healthy_only_then()
         .sum::<u64>();
     let started = std::time::Instant::now();
     machines.wipe(1);
+    machines.all[0].run(&["admin", "recover"]).text();
     let fetched = |machines: &Machines| machines.all[1].figure("records");
     // A health check would start another repair, so there is none until the last one.
     let mut so_far = 0;
