@@ -24,7 +24,7 @@ fn the_debug_log_of_a_failed_put_shows_which_holders_have_failed_and_why() {
     let bootstrap = writer.bootstrap();
     let mut dead = Daemon::start_in(&data("dead"), &[cluster, &bootstrap]);
     let full = Daemon::start_in(&data("full"), &[cluster, &bootstrap, "--max-storage=1MB"]);
-    writer.wait_for_voters(&[&dead.id, &full.id]);
+    writer.wait_for_voters(&[&writer.id, &dead.id, &full.id]);
     dead.kill();
 
     let put = |number: u32| {

@@ -222,7 +222,7 @@ impl Machines {
         self.all.iter().filter(|machine| machine.daemon.is_some())
     }
 
-    /// Waits until each running machine knows that all running machines are voters.
+    /// Waits until each running machine knows that the running machines are the voters.
     pub(crate) fn wait_until_all_vote(&self) {
         let ids = Vec::from_iter(self.running().map(|machine| machine.id.as_str()));
         for machine in self.running() {

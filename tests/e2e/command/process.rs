@@ -353,15 +353,17 @@ impl Daemon {
         self.wait_for_log(&format!("contact added id={id}"));
     }
 
-    /// Waits until the roster of this node has these voters.
+    /// Waits until the roster of this node has exactly these voters, and no change is under way.
     pub(crate) fn wait_for_voters(&self, ids: &[&str]) {
         until("the machines are voters", || {
             let status = self.run(&["status", "--json"]).last_json();
             let machines = status["roster"]["machines"].as_array();
-            let voters = machines.into_iter().flatten().filter(|machine| {
-                machine["role"] == "voter" && ids.iter().any(|id| machine["id"] == *id)
-            });
-            voters.count() == ids.len()
+            let mut machines = Vec::from_iter(machines.into_iter().flatten());
+            machines.retain(|machine| machine["role"] != "learner");
+            machines.len() == ids.len()
+                && machines.iter().all(|machine| {
+                    machine["role"] == "voter" && ids.iter().any(|id| machine["id"] == *id)
+                })
         });
     }
 
