@@ -211,11 +211,15 @@ impl Machines {
         self.boot(index);
     }
 
-    /// Kills a machine, and starts it again with an empty disk.
+    /// Kills a machine, and starts it again with an empty disk and the default settings. It thus gets
+    /// its vote only by replacing the old machine.
     pub(crate) fn wipe(&mut self, index: usize) {
         self.all[index].stop(Signal::SIGKILL);
         fs::remove_dir_all(&self.all[index].data).unwrap();
+        let is_config = |option: &mut String| option.starts_with("--config");
+        let config = Vec::from_iter(self.options.extract_if(.., is_config));
         self.boot(index);
+        self.options.extend(config);
     }
 
     pub(crate) fn running(&self) -> impl Iterator<Item = &Machine> {
