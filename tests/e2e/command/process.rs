@@ -360,6 +360,7 @@ impl Daemon {
             let machines = status["roster"]["machines"].as_array();
             let mut machines = Vec::from_iter(machines.into_iter().flatten());
             machines.retain(|machine| machine["role"] != "learner");
+            machines.retain(|machine| machine["role"] != "former voter");
             machines.len() == ids.len()
                 && machines.iter().all(|machine| {
                     machine["role"] == "voter" && ids.iter().any(|id| machine["id"] == *id)

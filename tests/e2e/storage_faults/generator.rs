@@ -14,6 +14,7 @@ use std::fs;
 use std::sync::Arc;
 
 use futures::TryStreamExt as _;
+use kad_node::cluster::RecoverError;
 use kad_node::diagnostics::HealthState;
 use kad_node::testing::{self, Network};
 use kad_node::{Kind, NetworkKind, Node, topic_key};
@@ -221,6 +222,14 @@ impl History {
                     self.machines[victim].disk.set_outage(None);
                     self.machines[victim].disk.wipe();
                     self.restart(victim).await?;
+                }
+                // A cluster that has lost the stores of half of its voters waits for its operator.
+                let cluster = self.machines[WRITER].node.cluster();
+                let has_roster = cluster.roster().await.unwrap().is_some();
+                if has_roster && 2 * victims.len() >= self.machines.len() {
+                    // The first new store may have got its vote before the second was lost.
+                    let refusal = cluster.recover().await.err();
+                    assert!(matches!(refusal, None | Some(RecoverError::HasMajority)));
                 }
             }
             _ => {}
