@@ -232,14 +232,20 @@ impl Year {
         self.machines.wait_until_healthy();
     }
 
+    /// Whether each majority of the other machines includes one with space for all records.
+    fn can_do_without(&self, first: usize, count: usize) -> bool {
+        let all = &self.machines.all;
+        let others = all[..first].iter().chain(&all[first + count..]);
+        let with_space = others.filter(|machine| machine.limit == LARGE).count();
+        2 * with_space >= all.len() - count
+    }
+
     fn leave(&mut self, count: usize) {
         self.settle();
         let count = count.min(self.machines.all.len() - 1);
         let first = self.any();
         self.machines.all.rotate_left(first);
-        let has_space = self.machines.all[count..]
-            .iter()
-            .any(|machine| machine.limit == LARGE);
+        let has_space = self.can_do_without(0, count);
         let leaving: Vec<_> = self.machines.all[..count]
             .iter()
             .map(|machine| machine.spawn(&["admin", "leave"]))
@@ -266,7 +272,7 @@ impl Year {
             "{last}"
         );
         self.put();
-        if self.below(3) > 0 {
+        if self.below(3) > 0 || !self.can_do_without(index, 1) {
             return self.machines.boot(index);
         }
         let gone = self.machines.all.remove(index);
