@@ -26,15 +26,18 @@
 //! | `peers.rs`, `exchange.rs` | what is known about each peer; the messages |
 //! | `founding.rs` | the first roster |
 //! | `changes.rs`, `copying.rs` | proposing changes; the copy of a new voter |
+//! | `drops.rs`, `sweep.rs` | stores that have missed a drop of tombstones |
 //! | `status.rs` | the roster as applications see it |
 
 mod changes;
 mod copying;
 mod disk;
+mod drops;
 mod exchange;
 mod founding;
 mod peers;
 mod status;
+mod sweep;
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -45,6 +48,7 @@ use bytes::Bytes;
 pub(crate) use self::copying::Copied;
 use self::copying::Copying;
 use self::disk::Disk;
+use self::drops::Drops;
 pub(crate) use self::exchange::Failure;
 use self::peers::Peers;
 pub use self::status::{MachineRole, MachineStatus, RosterStatus};
@@ -70,6 +74,10 @@ pub(crate) enum Action<A> {
     Respond(ReplyId, Response<A>),
     /// Fetch the records of these segments from each of these voters.
     Copy(Vec<Contact<A>>, Vec<Segment>),
+    /// An operation of the sweep on the store.
+    Sweep(StoreOp),
+    /// Read a pair of the sweep from a quorum.
+    Read(sweep::Pair),
     /// Operations have other voters now.
     VotersChanged,
     Emit(Event<A>),
@@ -96,6 +104,8 @@ pub(crate) struct Cluster<A> {
     client_mode: bool,
     /// Whether several machines can have one address, so that no machine replaces another by its address.
     pub(crate) shares_addresses: bool,
+    /// The address at which a peer has last seen this node.
+    address: Option<A>,
     join: Join,
     /// The storing nodes that the driver has saved in its previous run.
     earlier_nodes: Vec<StoringNode<A>>,
@@ -119,6 +129,7 @@ pub(crate) struct Cluster<A> {
     disk: Disk<A>,
     peers: Peers<A>,
     copying: Copying,
+    drops: Drops,
     actions: VecDeque<Action<A>>,
     /// Whether [`advance`](Self::advance) has work now, and when it has work next.
     is_dirty: bool,
@@ -136,6 +147,7 @@ impl<A: Address> Cluster<A> {
             started: now.monotonic,
             client_mode: config.client_mode,
             shares_addresses: false,
+            address: None,
             join: Join::default(),
             earlier_nodes: Vec::new(),
             participant: Participant::start(Saved::new(machine), config.k, 0),
@@ -150,6 +162,7 @@ impl<A: Address> Cluster<A> {
             disk: Disk::default(),
             peers: Peers::default(),
             copying: Copying::default(),
+            drops: Drops::default(),
             actions: VecDeque::new(),
             is_dirty: true,
             deadline: Instant::MAX,
@@ -167,6 +180,11 @@ impl<A: Address> Cluster<A> {
 
     pub(crate) const fn set_time(&mut self, now: Now) {
         self.now = now;
+    }
+
+    pub(crate) fn on_observed(&mut self, address: &A) {
+        self.is_dirty |= self.address.as_ref() != Some(address);
+        self.address = Some(address.clone());
     }
 
     pub(crate) fn set_join(&mut self, join: Join) {
@@ -227,6 +245,7 @@ impl<A: Address> Cluster<A> {
             self.propose_founding();
         }
         self.take_over_roster();
+        self.apply_drop();
 
         if self.save() {
             self.send_requests();
@@ -329,6 +348,7 @@ impl<A: Address> Cluster<A> {
             stamp: self.roster.as_ref()?.voter_stamp(),
             incarnation: self.machine.incarnation,
             is_confirmed: self.participant.is_confirmed(),
+            applied_drop: self.drops.applied,
         })
     }
 

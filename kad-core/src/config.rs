@@ -37,9 +37,14 @@ pub struct Config {
     pub stores: bool,
     /// The kind of network. Default [`NetworkKind::Open`].
     pub network_kind: NetworkKind,
-    /// Whether the first PONG of a bootstrap node replaces `network_kind`. Default false. Set it
-    /// only on a node that stores nothing for others, as the kind decides whom a store trusts.
+    /// Whether `network_kind` is only a guess, which the kind of a bootstrap node replaces. Default false.
+    /// The driver has to apply [`Event::NetworkKindAdopted`](crate::Event::NetworkKindAdopted) to the
+    /// quotas of its store.
     pub adopts_network_kind: bool,
+    /// Whether the node has founded its network, or has met it before. Default true. Otherwise its
+    /// operations wait for the PONG of a peer, and fail if a bootstrap node has another kind that this
+    /// node does not adopt.
+    pub knows_network_kind: bool,
     /// The [classes](crate::record::RecordTypes::classes) of the optional kinds of record that this
     /// node holds and repairs, ascending. Default: key-value pairs.
     pub optional_classes: Vec<ReplicaClass>,
@@ -138,6 +143,7 @@ impl Config {
             stores: true,
             network_kind: NetworkKind::Open,
             adopts_network_kind: false,
+            knows_network_kind: true,
             optional_classes: vec![ReplicaClass::KeyValue],
             promotion_delay: Duration::from_secs(600),
             founders: 1,

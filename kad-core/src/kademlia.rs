@@ -11,7 +11,7 @@
 //! | `slow_subnets.rs` | the time that one subnet may take of a query |
 //! | `contacts.rs` | which peers enter and leave the routing table |
 //! | `serving.rs`, `admission.rs` | responses to peers; which requests and records are refused |
-//! | `pongs.rs` | the clocks of peers, and their kinds of network |
+//! | `clocks.rs`, `network_kind.rs` | the clocks of peers; the kind of network that a joiner adopts |
 //! | `store.rs` | operations on the local store |
 //! | `timers.rs` | the deadlines of requests, queries and the maintenance |
 //! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for leased records |
@@ -23,13 +23,14 @@
 mod admission;
 mod batches;
 mod catch_up;
+mod clocks;
 mod cluster;
 mod contacts;
 mod dial_limits;
 mod lookups;
 mod maintenance;
+mod network_kind;
 mod operations;
-mod pongs;
 mod queries;
 mod repair;
 mod replication;
@@ -53,8 +54,8 @@ use core::mem;
 
 use self::catch_up::CatchUp;
 use self::dial_limits::Dials;
+use self::network_kind::OtherKinds;
 use self::operations::Operations;
-use self::pongs::OtherKinds;
 use self::slow_subnets::RecentDelays;
 use self::store::PendingStoreOp;
 use self::timers::{Timer, Timers};
@@ -281,10 +282,11 @@ impl<A: Address> Kademlia<A> {
             Input::Rejoin => self.with_cluster(|cluster| cluster.set_left(false)),
             Input::RefreshRoster => self.with_cluster(Cluster::refresh),
             Input::Recover => self.with_cluster(Cluster::recover),
+            Input::AnnounceDrop => self.with_cluster(Cluster::announce_drop),
             Input::Exclude { id } => self.exclude(id),
             Input::SetJoining { is_joining } => self.set_joining(is_joining),
             Input::SetBootstrapNodes { ids } => self.set_bootstrap_nodes(ids),
-            Input::Observed { record } => self.operations.versions.observe(record, self.now.unix),
+            Input::Observed { record } => self.operations.versions.observe(&record, true, self.now),
             Input::Timeout => self.on_timeout(),
         }
     }
@@ -393,7 +395,7 @@ impl<A: Address> Kademlia<A> {
     #[must_use]
     pub fn takes_records(&self) -> bool {
         let has_vote = || self.cluster.as_deref().is_some_and(Cluster::has_vote);
-        self.config.stores && (!self.is_leaving || has_vote())
+        self.config.stores && (!self.is_leaving || has_vote()) && self.check_network_kind().is_ok()
     }
 
     fn with_cluster(&mut self, change: impl FnOnce(&mut Cluster<A>)) {

@@ -34,6 +34,12 @@ impl NetworkKind {
     pub const fn is_trusted(self) -> bool {
         self.policy().trusts_peers
     }
+
+    /// Whether a [roster](crate::cluster) names the holders, so that a quorum has each acknowledged write.
+    #[must_use]
+    pub const fn has_roster(self) -> bool {
+        self.policy().has_roster
+    }
 }
 
 impl fmt::Display for NetworkKind {

@@ -42,7 +42,7 @@ use crate::query::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::quorum::{Reason, Vote, Voters};
 use crate::replication::replicas::Payload;
 use crate::replication::{
-    AntiEntropy, BulkWrite, Census, IncomingOffer, Publish, StoreReason, StoreTask, Write,
+    AntiEntropy, Census, IncomingOffer, Publish, StoreReason, StoreTask, Write, WriteOptions,
 };
 use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
@@ -84,7 +84,7 @@ pub(crate) struct Query<A> {
 pub(crate) enum QuorumCommand {
     Read(Search),
     Write(Write),
-    BulkWrite(Vec<Payload>, BulkWrite),
+    BulkWrite(Vec<Payload>, WriteOptions),
 }
 
 /// What it takes to start a query again (`kademlia/restarts.rs`).

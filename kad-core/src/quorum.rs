@@ -1,17 +1,9 @@
 //! The quorum rule for reads and writes of all kinds of record.
 //!
 //! A record is stored on N nodes, its *holders*; N is the replication factor. A write returns after
-//! W acknowledgements, and a read is *confirmed* by R answers. Because R + W > N, a confirmed read
-//! reaches at least one of the W holders that acknowledged a write.
-//!
-//! | storing nodes | N | W | R |
-//! |---|---|---|---|
-//! | any number in a cluster | their number, at most k | a majority | a majority |
-//! | up to k | their number | a majority | a majority |
-//! | more than k | k, by default 20 | 15 | 6 |
-//!
-//! A write that cannot get W acknowledgements still succeeds with a majority of N, and sets
-//! [`ReplicaCount::is_majority_only`].
+//! W acknowledgements, and a read is *confirmed* by R answers. N is the number of storing nodes, at most
+//! k (by default 20), and W and R are majorities of N. So a confirmed read reaches at least one of the
+//! holders that have acknowledged a successful write.
 //!
 //! # Which nodes count
 //!
@@ -21,6 +13,9 @@
 //! the routing table. Nodes that store nothing never count. Nodes that do not support the kind of
 //! record lower N only if the network is small enough for the lookup to reach all known storing
 //! nodes.
+//!
+//! A *newcomer* has not yet compared its records with the earlier holders. Outside a cluster, its empty
+//! answer counts only if more of the other nodes have answered than are silent.
 //!
 //! The local store is a quorum by itself only if the node is *alone*: all of its contacts and
 //! bootstrap nodes store nothing or have announced their shutdown, and no storing peer has vanished
@@ -35,7 +30,7 @@
 //! reads and writes overlap in more than one subnet.
 //!
 //! With fewer than four subnets, every node votes. If some nodes share a subnet, that subnet might
-//! form a quorum by itself, so a write waits for up to 15 holders and a read asks all holders.
+//! form a quorum by itself, so a write waits for up to 11 holders and a read asks all holders.
 //!
 //! Outside a cluster, quorums are sloppy: the next closest nodes replace absent nodes. So both sides of
 //! a partition may reach a quorum.

@@ -8,6 +8,9 @@
 //! that the tests of this crate read. The body uses the standard configuration of bincode 2, which
 //! only this module depends on.
 //!
+//! A request has the oldest version of frames, until a response of the peer has offered a newer version
+//! ([`Codec::offered_version`]). A response has the version of its request, or an older version.
+//!
 //! The codec names each field that it writes, so that a change of the core's types cannot change
 //! the protocol by accident. Truncated or oversized frames, unknown mandatory flags and excessive
 //! element counts are refused with a specific error before anything is allocated. Decoding verifies
@@ -51,8 +54,11 @@ use crate::{NetworkKind, Rules, UnixTime};
 /// for them.
 pub const MAX_FRAME: usize = 272 * 1024;
 
-/// The protocol version in each frame.
+/// The oldest version of frames that this release speaks. Each peer understands it.
 pub const VERSION: u8 = 1;
+
+/// The newest version of frames that this release speaks.
+pub const NEWEST_VERSION: u8 = 1;
 
 /// Size of the header: version, kind and flags.
 pub const HEADER_BYTES: usize = 3;
@@ -70,6 +76,9 @@ const INITIAL_CAPACITY: usize = 2048;
 
 /// The sender is in client mode: it answers no requests and must not enter routing tables.
 const FLAG_CLIENT_MODE: u8 = 1;
+
+/// The sender of a response speaks the next version too.
+const FLAG_SPEAKS_NEXT: u8 = 1;
 
 /// The flags of VALUES that hold its [`Coverage`].
 const COVERAGE_FLAGS: u8 = 0x0e;
@@ -114,6 +123,9 @@ const EXTENSION_SOFTWARE_VERSION: u16 = 3;
 /// Number of the extension that names the cluster in STORE, and the responder in VALUES, STORED and
 /// COMPARED.
 const EXTENSION_CLUSTER: u16 = 4;
+
+/// Number of the extension of PONG which says that its sender has only guessed its kind of network.
+const EXTENSION_GUESSED_KIND: u16 = 5;
 
 /// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is
 /// answered with STORED, and FORGET like SPACE.
@@ -161,6 +173,9 @@ pub struct Codec {
     scope: Scope,
     external_address: Option<SocketAddr>,
     software_version: Option<&'static str>,
+    /// The version of the frames that it encodes.
+    version: u8,
+    newest_version: u8,
     dropped: Arc<AtomicUsize>,
 }
 
@@ -173,6 +188,8 @@ impl Codec {
             scope,
             external_address: None,
             software_version: None,
+            version: VERSION,
+            newest_version: NEWEST_VERSION,
             dropped: Arc::default(),
         }
     }
@@ -191,6 +208,39 @@ impl Codec {
     pub const fn with_software_version(mut self, version: &'static str) -> Self {
         self.software_version = Some(version);
         self
+    }
+
+    /// Encodes frames in this version, or in the closest version that this release speaks. Default
+    /// [`VERSION`]. Use [`offered_version`](Self::offered_version) for requests, and
+    /// [`version_of`](Self::version_of) the request for a response.
+    #[must_use]
+    pub fn in_version(mut self, version: u8) -> Self {
+        self.version = version.clamp(VERSION, self.newest_version);
+        self
+    }
+
+    /// Makes this the codec of a later release, for tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_newest_version(mut self, version: u8) -> Self {
+        self.newest_version = version.max(VERSION);
+        self
+    }
+
+    /// The version that a frame claims to have.
+    #[must_use]
+    pub fn version_of(frame: &[u8]) -> u8 {
+        frame.first().copied().unwrap_or(VERSION)
+    }
+
+    /// The version for the next request to the sender of this response: the newest version that the
+    /// response offers and this release speaks.
+    #[must_use]
+    pub fn offered_version(&self, response: &[u8]) -> u8 {
+        let flags = response.get(HEADER_BYTES - 1);
+        let speaks_next = flags.is_some_and(|flags| flags & FLAG_SPEAKS_NEXT != 0);
+        let offered = Self::version_of(response).saturating_add(speaks_next.into());
+        offered.clamp(VERSION, self.newest_version)
     }
 
     /// The rules by which records are verified.
@@ -219,7 +269,12 @@ impl Codec {
         let is_passed_on = matches!(request, Request::Store { is_passed_on, .. } if *is_passed_on);
         let flags =
             (u8::from(client_mode) * FLAG_CLIENT_MODE) | (u8::from(is_passed_on) * FLAG_PASSED_ON);
-        let mut body = BodyWriter::new(requests::kind(request), flags, INITIAL_CAPACITY);
+        let mut body = BodyWriter::in_version(
+            self.version,
+            requests::kind(request),
+            flags,
+            INITIAL_CAPACITY,
+        );
         requests::write(&mut body, now, request)?;
         let wants_peer_record =
             matches!(request, Request::FindNode { peer_record, .. } if *peer_record);
@@ -255,7 +310,7 @@ impl Codec {
     /// The number of records that decoding a STORE verifies at most; 0 for other frames.
     #[must_use]
     pub fn store_length(frame: &Bytes) -> usize {
-        match body::open(frame) {
+        match body::open_up_to(frame, NEWEST_VERSION) {
             Ok((header, mut body)) if header.kind == kind::STORE => {
                 body.count("records", MAX_RECORDS, 1).unwrap_or(0)
             }
@@ -273,7 +328,7 @@ impl Codec {
     /// The reason in a frame, if the frame is a valid REJECTED.
     #[must_use]
     pub fn rejection_in(frame: &Bytes) -> Option<Rejection> {
-        let (header, mut body) = body::open(frame).ok()?;
+        let (header, mut body) = body::open_up_to(frame, NEWEST_VERSION).ok()?;
         if header.kind != kind::REJECTED {
             return None;
         }
@@ -291,7 +346,7 @@ impl Codec {
         now: UnixTime,
         frame: Bytes,
     ) -> Result<IncomingRequest, DecodeError> {
-        let (header, mut body) = body::open(&frame)?;
+        let (header, mut body) = body::open_up_to(&frame, self.newest_version)?;
         let mut request =
             requests::read(&mut Context::new(self, now, &frame), header.kind, &mut body)?;
         let [extension, address, cluster] = body.finish_with([
@@ -347,7 +402,15 @@ impl Codec {
         {
             flags |= FLAG_STORES_NOTHING;
         }
-        let mut body = BodyWriter::new(responses::kind(response), flags, INITIAL_CAPACITY);
+        if self.version < self.newest_version {
+            flags |= FLAG_SPEAKS_NEXT;
+        }
+        let mut body = BodyWriter::in_version(
+            self.version,
+            responses::kind(response),
+            flags,
+            INITIAL_CAPACITY,
+        );
         responses::write(&mut body, now, response)?;
         let peer_record = responses::peer_record(now, response)?;
         let version = match response {
@@ -358,10 +421,13 @@ impl Codec {
             .responder()
             .map(rosters::write_responder)
             .transpose()?;
+        let is_kind_guessed =
+            matches!(response, Response::Pong { is_kind_guessed, .. } if *is_kind_guessed);
         body.finish_with(&[
             peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record)),
             version.map(|version| (EXTENSION_SOFTWARE_VERSION, version.as_bytes())),
             (responder.as_deref()).map(|responder| (EXTENSION_CLUSTER, responder)),
+            is_kind_guessed.then_some((EXTENSION_GUESSED_KIND, &[])),
         ])
     }
 
@@ -376,16 +442,17 @@ impl Codec {
         frame: Bytes,
         request: &Request,
     ) -> Result<Response<A>, DecodeError> {
-        let (header, mut body) = body::open(&frame)?;
+        let (header, mut body) = body::open_up_to(&frame, self.newest_version)?;
         let mut cx = Context::new(self, now, &frame);
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
         if let Response::Pong { stores, .. } | Response::Nodes { stores, .. } = &mut response {
             *stores = header.flags & FLAG_STORES_NOTHING == 0;
         }
-        let [extension, software, cluster] = body.finish_with([
+        let [extension, software, cluster, guess] = body.finish_with([
             EXTENSION_PEER_RECORD,
             EXTENSION_SOFTWARE_VERSION,
             EXTENSION_CLUSTER,
+            EXTENSION_GUESSED_KIND,
         ])?;
         if let Response::Values { responder, .. }
         | Response::Stored { responder, .. }
@@ -404,9 +471,11 @@ impl Codec {
         if let Response::Pong {
             version,
             network_kind,
+            is_kind_guessed,
             ..
         } = &mut response
         {
+            *is_kind_guessed = guess.is_some();
             *network_kind = match header.flags & NETWORK_KIND_FLAGS {
                 FLAG_PRIVATE_NETWORK => NetworkKind::Private,
                 FLAG_CLUSTER => NetworkKind::Cluster,

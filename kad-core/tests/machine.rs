@@ -378,6 +378,7 @@ fn answer_except(
                         observed: 0,
                         version: None,
                         network_kind: kad_core::NetworkKind::Open,
+                        is_kind_guessed: false,
                         stores: true,
                     },
                     _ => Response::Nodes {
@@ -454,6 +455,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
                             observed: 0,
                             version: None,
                             network_kind: kad_core::NetworkKind::Open,
+                            is_kind_guessed: false,
                             stores: true,
                         },
                         Request::Store { .. } => {

@@ -80,6 +80,7 @@ fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
                     observed: 0,
                     version: None,
                     network_kind: kad_core::NetworkKind::Open,
+                    is_kind_guessed: false,
                     stores: true,
                 };
                 machine.handle(

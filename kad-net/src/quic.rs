@@ -250,6 +250,7 @@ impl QuicTransport {
             validated_handshakes: FairSemaphore::new(limits.pending_handshakes),
             unvalidated_handshakes: FairSemaphore::new(limits.pending_handshakes),
             dials: Dials::new(limits.dials),
+            earlier_release: std::sync::Once::new(),
             limits,
             is_udp: config.socket.is_none(),
             setup,

@@ -142,6 +142,7 @@ fn execute_as(
             store.save_roster(rules.network, &state)?;
             StoreReply::RosterSaved
         }
+        StoreOp::SetAside { records } => store.set_aside_all(&records)?,
         StoreOp::Space { source } => return Ok(StoreReply::Space(store.space(source))),
         StoreOp::Expire { now, limit } => {
             store.check_damage()?;
@@ -221,6 +222,7 @@ pub fn read(
         } => reader
             .list(*segment, *leased_only, MAX_LISTED)
             .map(StoreReply::Listed),
+        StoreOp::ListPairs { written_by, after } => reader.list_pairs(*written_by, *after),
         StoreOp::Put { .. }
         | StoreOp::ExtendTtl { .. }
         | StoreOp::Reschedule { .. }
@@ -229,6 +231,7 @@ pub fn read(
         | StoreOp::Space { .. }
         | StoreOp::LoadRoster
         | StoreOp::SaveRoster { .. }
+        | StoreOp::SetAside { .. }
         | StoreOp::Expire { .. } => Ok(StoreReply::Failed),
     }
 }

@@ -24,6 +24,7 @@ mod recovery;
 mod retention;
 mod roster;
 mod scrub;
+mod sweep;
 mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -881,10 +882,15 @@ impl Store {
         Ok(self.entry_of(slot)?.is_some())
     }
 
-    /// The limits with which the store was opened.
+    /// The limits of the store.
     #[must_use]
     pub const fn limits(&self) -> Limits {
         self.limits
+    }
+
+    /// Changes [`Limits::has_quotas`] for the records that arrive from now on.
+    pub const fn set_quotas(&mut self, has_quotas: bool) {
+        self.limits.has_quotas = has_quotas;
     }
 
     /// Records refused because of the limits, since the store was opened.

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod admission;
+mod adoption;
 mod adversary;
 mod applications;
 mod backpressure;
@@ -24,6 +25,7 @@ mod key_value;
 mod leases;
 mod listing;
 mod many;
+mod newcomers;
 mod operations;
 mod peer_records;
 mod permanence;
@@ -34,6 +36,7 @@ mod readiness;
 mod record_types;
 mod refusals;
 mod remote_store;
+mod restores;
 mod roster;
 mod round_trips;
 mod signed;

@@ -64,7 +64,7 @@ async def test_only_a_member_with_its_key_is_admitted(family: Family, tmp_path) 
         (foreign.identity, foreign.introduce, NOT_A_MEMBER),
         (revoked.identity, revoked.introduce, REVOKED),
     ]
-    for alpn in (member.network.alpn, f"nkad-app/17/{member.network.alpn[-16:]}"):
+    for alpn in (member.network.alpn, f"nkad-app/18/{member.network.alpn[-16:]}"):
         for identity, attempt, code in attempts:
             config = replace(configuration(identity, member.network), alpn_protocols=[alpn])
             connection = await Recording.open_with(config, socket)

@@ -203,7 +203,7 @@ async def test_strangers_do_not_keep_an_admitted_peer_out(router: str, subnets: 
         nonlocal answers
         config, to = configuration(Identity(), NETWORK), internet.daemons[0].v4
         if is_public:
-            config.alpn_protocols = [f"nkad-app/17/{NETWORK.alpn.rpartition('/')[2]}"]
+            config.alpn_protocols = [f"nkad-app/18/{NETWORK.alpn.rpartition('/')[2]}"]
             to = Socket.of(owner.address, PORT)
         await asyncio.sleep(5 * number / STRANGERS)
         while not is_over:

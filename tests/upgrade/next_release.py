@@ -19,7 +19,18 @@ def insert_after(file: str, anchor: str, code: str) -> None:
 def versions() -> None:
     version = tomllib.loads(Path("Cargo.toml").read_text())["workspace"]["package"]["version"]
     insert_after("Cargo.toml", f'\nversion = "{version}', "+next")
-    insert_after("kad-net/src/quic/tls.rs", "const VERSIONS: &[u32] = &[", "999, ")
+
+
+def frames() -> None:
+    """In version 2 of frames, the body of FIND_VALUE begins with a further byte, which this release cannot skip."""
+    wire = "kad-core/src/wire.rs"
+    replace(wire, "NEWEST_VERSION: u8 = 1;", "NEWEST_VERSION: u8 = 2;")
+    is_read = "matches!(request, Request::FindValue(_))"
+    for call, code in (
+        ("requests::write(&mut body, now, request)?;", f"if self.version == 2 && {is_read} {{ body.value(&99_u8)?; }}"),
+        ("let mut request =", "if frame[..2] == [2, kind::FIND_VALUE] { assert_eq!(body.value::<u8>()?, 99); }"),
+    ):
+        replace(wire, call, code + call)
 
 
 def fields_and_sockets() -> None:
@@ -114,5 +125,5 @@ def store() -> None:
 
 if Path(".git").exists():
     sys.exit("error: this script changes the sources\nhint: run it in a copy of the tree, as `.ci/long upgrade` does")
-for change in (versions, fields_and_sockets, records, shared_set, store):
+for change in (versions, frames, fields_and_sockets, records, shared_set, store):
     change()

@@ -185,7 +185,9 @@ impl<A: Address> Cluster<A> {
                 Role::Volatile => admits_volatile || roster.has_vote(latest.machine),
                 Role::Durable | Role::Leaving => true,
             };
-            can_vote && !self.is_foreign_stamp(latest.stamp)
+            let is_swept =
+                latest.report.applied_drop >= self.drops.latest || roster.has_vote(latest.machine);
+            can_vote && is_swept && !self.is_foreign_stamp(latest.stamp)
         });
         let mut observed = BTreeMap::from_iter(running.map(|latest| {
             let presence = presence(latest.report.role, latest.report.wait);
@@ -219,12 +221,17 @@ impl<A: Address> Cluster<A> {
         };
 
         // Voters may just have swapped their addresses, so a voter that has moved replaces no machine.
+        let address_of = |machine: &Machine| {
+            if machine.id == self.id {
+                return self.address.as_ref().filter(|_| self.disk.is_new);
+            }
+            let other = self.peers.get(machine.id)?;
+            let is_swapped = other.has_moved && roster.has_vote(*machine);
+            Some(&other.contact.as_ref().filter(|_| !is_swapped)?.address)
+        };
         let has_its_address = |machine: &Machine| {
-            self.peers.get(machine.id).is_some_and(|other| {
-                let contacts = peer.contact.as_ref().zip(other.contact.as_ref());
-                !(other.has_moved && roster.has_vote(*machine))
-                    && contacts.is_some_and(|(own, other)| own.address.overlaps(&other.address))
-            })
+            let addresses = peer.contact.as_ref().zip(address_of(machine));
+            addresses.is_some_and(|(own, other)| own.address.overlaps(other))
         };
         let is_replaced = peer.reach == Reach::Silent
             && !self.shares_addresses

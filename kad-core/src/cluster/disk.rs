@@ -10,7 +10,7 @@ use crate::crypto::{Domain, hash};
 use crate::protocol::{Rejection, Response};
 use crate::quorum::Machine;
 use crate::roster::{Encoded, Participant, Roster, Saved};
-use crate::{Address, Contact, Duration, Instant, NodeId, ReplyId, StoreOp, StoreReply};
+use crate::{Address, Contact, Duration, Instant, NodeId, ReplyId, StoreOp, StoreReply, UnixTime};
 
 /// The first byte of the saved state.
 const FORMAT: u8 = 1;
@@ -31,13 +31,14 @@ struct State {
     saved: Saved,
     is_pristine: bool,
     has_left: bool,
+    applied_drop: UnixTime,
 }
 
 impl State {
     fn encode(&self) -> Bytes {
         let mut bytes = alloc::vec![FORMAT];
         self.saved.write(&mut bytes);
-        (self.is_pristine, self.has_left).write(&mut bytes);
+        ((self.is_pristine, self.has_left), self.applied_drop).write(&mut bytes);
         let checksum = hash(Domain::Roster, &[&bytes]);
         bytes.extend(&checksum[..CHECKSUM_BYTES]);
         bytes.into()
@@ -48,11 +49,13 @@ impl State {
         if !hash(Domain::Roster, &[content]).starts_with(checksum) {
             return None;
         }
-        let (saved, (is_pristine, has_left)) = Encoded::decode(content.strip_prefix(&[FORMAT])?)?;
+        let (saved, ((is_pristine, has_left), applied_drop)) =
+            Encoded::decode(content.strip_prefix(&[FORMAT])?)?;
         Some(Self {
             saved,
             is_pristine,
             has_left,
+            applied_drop,
         })
     }
 }
@@ -68,6 +71,8 @@ pub(super) struct Disk<A> {
     pub(super) is_durable: bool,
     /// Whether the store had records at the start.
     pub(super) had_records: bool,
+    /// Whether this machine has come into being at this start.
+    pub(super) is_new: bool,
     /// Whether to ignore that the saved state has left.
     pub(super) rejoins: bool,
     /// Whether this machine has chosen a roster alone. A crash would undo that choice, so nothing may
@@ -95,6 +100,7 @@ impl<A> Default for Disk<A> {
             retry_at: Instant::ZERO,
             is_durable: false,
             had_records: false,
+            is_new: false,
             rejoins: false,
             has_unsaved_choice: false,
             early: Vec::new(),
@@ -111,6 +117,10 @@ impl<A> Disk<A> {
 
     pub(super) const fn is_busy(&self) -> bool {
         !matches!(self.operation, Operation::None)
+    }
+
+    pub(super) fn saved_drop(&self) -> UnixTime {
+        (self.committed.as_ref()).map_or_else(UnixTime::default, |state| state.applied_drop)
     }
 
     pub(super) fn saved_roster(&self) -> Option<&Roster> {
@@ -212,13 +222,18 @@ impl<A: Address> Cluster<A> {
             self.new_machine()
         };
 
+        self.disk.is_new = state.is_none() && !is_original;
+
         // The first save of a new machine can wait until the state matters.
         let state = state.unwrap_or_else(|| State {
             saved: Saved::new(machine),
             is_pristine: false,
             has_left: false,
+            applied_drop: UnixTime::default(),
         });
         self.is_pristine = state.is_pristine;
+        self.drops.applied = state.applied_drop;
+        self.drops.latest = state.applied_drop;
         self.has_left |= state.has_left && !self.disk.rejoins;
         self.machine = state.saved.machine;
         self.participant =
@@ -243,6 +258,7 @@ impl<A: Address> Cluster<A> {
             is_pristine: self.is_pristine,
             // A store that ends with its process leaves at each stop.
             has_left: self.has_left && self.disk.is_durable,
+            applied_drop: self.drops.applied,
         }
     }
 }
@@ -264,6 +280,7 @@ mod tests {
             saved: Saved::new(original_machine(NodeId::default())),
             is_pristine: true,
             has_left: false,
+            applied_drop: UnixTime::default(),
         };
         let bytes = state.encode();
         assert_eq!(State::decode(&bytes), Some(state));

@@ -54,6 +54,7 @@ impl<A: Address> Cluster<A> {
         let is_client = report.role == Role::Client;
         let wants_contacts = report.wants_contacts || request.stamp != self.stamp();
         let may_ask = self.allows(&request, &report);
+        let (latest_drop, stamp) = (report.latest_drop, request.stamp);
         let latest = Latest {
             machine: request.sender,
             stamp: request.stamp,
@@ -66,6 +67,7 @@ impl<A: Address> Cluster<A> {
         } else {
             self.participant.decline(&request)
         };
+        self.note_drop(latest_drop, stamp);
         let machines = if wants_contacts && !is_foreign {
             self.addresses_of_machines(from.id)
         } else {
@@ -116,6 +118,7 @@ impl<A: Address> Cluster<A> {
             return Some(clock);
         };
 
+        let (latest_drop, stamp) = (report.latest_drop, response.stamp);
         let latest = Latest {
             machine: response.sender,
             stamp: response.stamp,
@@ -125,6 +128,7 @@ impl<A: Address> Cluster<A> {
         let was_proposing = self.participant.is_proposing();
         let before = self.participant.roster().map(Roster::stamp);
         self.participant.on_response(&request, response);
+        self.note_drop(latest_drop, stamp);
         if was_proposing && self.participant.roster().map(Roster::stamp) != before {
             self.spread_roster();
         }
@@ -216,6 +220,7 @@ impl<A: Address> Cluster<A> {
     pub(crate) fn on_responder(&mut self, from: &Contact<A>, responder: Responder) -> bool {
         let stamp = Some(responder.stamp);
         let is_foreign = self.is_foreign_stamp(stamp);
+        self.note_drop(responder.applied_drop, stamp);
         let is_other_store = (self.peers.get(from.id).and_then(Peer::current))
             .is_some_and(|latest| latest.machine.incarnation != responder.incarnation);
         if is_foreign && !self.is_foreign(from.id) || is_other_store || self.is_behind(stamp) {
@@ -238,7 +243,7 @@ impl<A: Address> Cluster<A> {
     }
 
     /// Whether this node would adopt the roster with this stamp.
-    fn is_behind(&self, stamp: Option<Stamp>) -> bool {
+    pub(super) fn is_behind(&self, stamp: Option<Stamp>) -> bool {
         let own = self.participant.roster().map(Roster::stamp);
         stamp.is_some_and(|stamp| own.is_none_or(|own| stamp.follows(own)))
     }
@@ -423,6 +428,8 @@ impl<A: Address> Cluster<A> {
             wants_contacts: self.peers.0.values().any(lacks_address),
             wait: self.time_to_promotion(),
             clock: self.now.unix,
+            latest_drop: self.drops.latest,
+            applied_drop: self.disk.saved_drop(),
             founding: self.founding(),
             classes: self.config.optional_classes.iter().copied().collect(),
         }

@@ -38,6 +38,8 @@ pub struct RosterStatus<A> {
     pub is_recovering: bool,
     /// The bootstrap nodes and former peers for whose answers the founding of a cluster waits.
     pub missing_founders: usize,
+    /// The voters that have not saved the latest [drop of tombstones](crate::Input::AnnounceDrop) yet.
+    pub unaware_of_drop: usize,
     /// The peers that belong to another cluster.
     pub other_clusters: Vec<Contact<A>>,
     roster: Option<Roster>,
@@ -166,6 +168,7 @@ impl<A: Address> Cluster<A> {
             } else {
                 0
             },
+            unaware_of_drop: self.count_unaware_voters(),
             other_clusters: foreign
                 .filter_map(|(_, peer)| peer.contact.clone())
                 .collect(),

@@ -54,6 +54,16 @@ impl SubnetLimits {
         wide_per_table: 30,
     };
 
+    /// The default limits in a kind of network. Trusted machines often share a subnet.
+    #[must_use]
+    pub const fn of(network: crate::NetworkKind) -> Self {
+        if network.policy().trusts_peers {
+            Self::NONE
+        } else {
+            Self::DEFAULT
+        }
+    }
+
     /// No limits.
     pub const NONE: Self = Self {
         narrow_per_bucket: usize::MAX,

@@ -276,6 +276,7 @@ impl<A: Address> Checked<A> {
             | Input::Rejoin
             | Input::RefreshRoster
             | Input::Recover
+            | Input::AnnounceDrop
             | Input::Exclude { .. }
             | Input::AddressVerified { .. }
             | Input::Progress { .. } => {}
@@ -361,6 +362,8 @@ fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
         | (StoreOp::EndLease { .. }, StoreReply::LeaseEnded)
         | (StoreOp::LoadRoster, StoreReply::Roster { .. })
         | (StoreOp::SaveRoster { .. }, StoreReply::RosterSaved)
+        | (StoreOp::ListPairs { .. }, StoreReply::Pairs { .. })
+        | (StoreOp::SetAside { .. }, StoreReply::SetAside(_))
         | (StoreOp::Space { .. }, StoreReply::Space(_))
         | (StoreOp::List { .. }, StoreReply::Listed(_))
         | (StoreOp::Due(_), StoreReply::Due(_))

@@ -135,6 +135,9 @@ pub enum Input<A> {
     /// If the other voters still run, they accept writes until they learn of the new roster. The input
     /// is ignored unless this node [can be a voter](crate::cluster::RosterStatus::is_candidate).
     Recover,
+    /// Notifies the machines of a cluster that tombstones are about to be dropped. Drop none before the
+    /// [roster](crate::cluster::RosterStatus::unaware_of_drop) shows that all voters have saved that.
+    AnnounceDrop,
     /// This node no longer admits a peer [fully](crate::Access::Full). The peer leaves the routing
     /// table, and a repair replaces its replicas 10 s later. The driver keeps it out: requests to it
     /// fail with [`Failure::Excluded`], and its own requests are dropped or count as requests of a
@@ -448,6 +451,15 @@ pub enum StoreReply {
     },
     /// To [`StoreOp::SaveRoster`](crate::StoreOp::SaveRoster): the state is durable.
     RosterSaved,
+    /// To [`StoreOp::ListPairs`](crate::StoreOp::ListPairs).
+    Pairs {
+        /// The slots, each with the mark of its record.
+        pairs: Vec<(crate::record::Slot, u128)>,
+        /// The slot after which the next page starts; `None` if this is the last page.
+        next: Option<crate::record::Slot>,
+    },
+    /// To [`StoreOp::SetAside`](crate::StoreOp::SetAside): this number of records has moved, durably.
+    SetAside(u64),
     /// To [`StoreOp::Check`](crate::StoreOp::Check).
     Checked(Approval),
     /// To [`StoreOp::EndLease`](crate::StoreOp::EndLease): the change is durable.

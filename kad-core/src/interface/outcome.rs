@@ -9,7 +9,7 @@ use crate::interface::retention::Retention;
 use crate::protocol::message::Failure;
 use crate::quorum::{ReplicaCount, Shortfall};
 use crate::record::{Record, Verdict};
-use crate::{Contact, Duration, Key, NodeId, QueryId, UnixTime};
+use crate::{Contact, Duration, Key, NetworkKind, NodeId, QueryId, UnixTime};
 
 /// A query that has ended. Each query ends exactly once, unless it is cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,6 +110,8 @@ pub struct Found<A> {
     /// confirmed, if it has ended with enough providers, at a limit or at its timeout, or if a
     /// response [was partial](crate::protocol::Coverage::Partial).
     pub is_complete: bool,
+    /// Whether the newest version may be at fewer holders than a quorum of its cluster.
+    pub(crate) is_spreading: bool,
     /// Why the read is not confirmed; `None` if it is.
     pub shortfall: Option<Shortfall>,
 }
@@ -330,6 +332,13 @@ pub enum QueryError {
     /// The node is set up for a cluster, but has no roster: its founding waits for further nodes, or its
     /// peers are not set up for a cluster.
     NoRoster,
+    /// The bootstrap nodes belong to another kind of network than this node is set up for.
+    OtherNetworkKind {
+        /// The kind of this node.
+        own: NetworkKind,
+        /// The kind of its bootstrap nodes.
+        network: NetworkKind,
+    },
     /// The clock of this node disagrees with the clocks of its peers, by so much that they would
     /// judge the dates of the record differently.
     WrongClock,
@@ -349,6 +358,12 @@ impl core::fmt::Display for QueryError {
             Self::Undecided => "this node cannot validate the record yet",
             Self::Damaged => "the record is damaged on disk, and no intact replica was found",
             Self::NoRoster => "this node has neither founded nor joined a cluster",
+            Self::OtherNetworkKind { own, network } => {
+                return write!(
+                    f,
+                    "the kind of this node is '{own}', but the kind of its network is '{network}'"
+                );
+            }
             Self::StillJoining => "this node is still joining its network",
             Self::WrongClock => "this node's clock disagrees with the clocks of its peers",
             Self::Incomplete => "not all records could be compared",

@@ -176,6 +176,18 @@ pub enum StoreOp {
         /// The state, which only the state machine reads.
         state: bytes::Bytes,
     },
+    /// Lists a page of the key-value pairs that have a value and no lease, in the order of their keys.
+    ListPairs {
+        /// Only pairs whose version is from this time or before.
+        written_by: UnixTime,
+        /// Only pairs after this slot.
+        after: Option<Slot>,
+    },
+    /// Moves records to a place where no other operation finds them, and the operator can.
+    SetAside {
+        /// The slots, each with the mark of its record. A slot with another record stays as it is.
+        records: Vec<(Slot, u128)>,
+    },
 }
 
 impl StoreOp {
@@ -299,6 +311,9 @@ pub enum Event<A> {
     /// Peers have seen a later state of this node's store, so the store was restored from a backup. The
     /// node copies the records of its cluster again before it votes.
     StoreRestored,
+    /// This node has set aside this number of pairs that its cluster lacks. Its store has missed a drop of
+    /// tombstones, so they may have been deleted.
+    PairsSetAside(u64),
     /// A peer belongs to another cluster. The two nodes exchange no records.
     OtherCluster(Contact<A>),
     /// Another node answers at the remembered address of this contact. The driver should find out
@@ -331,8 +346,8 @@ pub enum Event<A> {
     },
     /// The wall clock agrees with those of the contacts again.
     ClockRecovered,
-    /// This node has [adopted](crate::Config::adopts_network_kind) the kind of network of a
-    /// bootstrap node.
+    /// This node has [learnt](crate::Config::knows_network_kind) the kind of its network, which may be its
+    /// own kind. The driver should save it for the next start.
     NetworkKindAdopted(crate::NetworkKind),
     /// Contacts are set up for this [other kind of network](crate::Stats::other_network_kind).
     /// Emitted once until they agree again.

@@ -14,7 +14,7 @@ use crate::interface::input::MAX_BULK;
 use crate::interface::outcome::{Finished, QueryStats, StoredMany, Written, WrittenMany};
 use crate::operation::{Action, Draft, PutError, PutOptions, Reply, Writer};
 use crate::replication::replicas::Payload;
-use crate::replication::{BulkWrite, Write};
+use crate::replication::{Write, WriteOptions};
 use crate::{Address, Event, Instant, QueryId};
 
 /// The maximum number of concurrent single queries in a batch.
@@ -56,7 +56,7 @@ impl<A> Batch<A> {
         // The shared query does not support compare-and-swap, and uses one set of options for all
         // of its records.
         let is_first = self.preparing.remove(&put);
-        let is_like = |(_, other): &(QueryId, Write)| bulk_options(other) == bulk_options(&write);
+        let is_like = |(_, other): &(QueryId, Write)| other.options == write.options;
         if is_first && write.expected.is_none() && self.shared.first().is_none_or(is_like) {
             self.shared.push((put, write));
         } else {
@@ -96,7 +96,7 @@ impl<A> Batch<A> {
             let records = self.shared.iter().map(|(_, write)| write.record.clone());
             return Some(BatchStep::SendShared {
                 payloads: records.map(Payload::Record).collect(),
-                write: bulk_options(first),
+                write: first.options,
             });
         }
 
@@ -110,19 +110,10 @@ impl<A> Batch<A> {
     }
 }
 
-const fn bulk_options(write: &Write) -> BulkWrite {
-    BulkWrite {
-        republish: write.republish,
-        wait: write.goal.wait,
-        quorum: write.quorum,
-        is_blind: write.goal.is_blind,
-    }
-}
-
 enum BatchStep {
     SendShared {
         payloads: Vec<Payload>,
-        write: BulkWrite,
+        write: WriteOptions,
     },
     Single(QueryId, Action),
     Finish,

@@ -12,12 +12,15 @@ use super::timers::Timer;
 use super::voters::Records;
 use crate::cluster::{Action, Cluster, Copied, Failure, Join, RosterStatus};
 use crate::lookup::{Lookup, LookupConfig, Seed};
+use crate::operation::Search;
 use crate::protocol::{Request, Response};
 use crate::query::requests::{PendingRequest, RequestEnd, RequestKind};
-use crate::query::{Query, Task};
+use crate::query::{Query, QuorumCommand, Task};
 use crate::record::{MAX_CLOCK_SKEW, ReplicaClass};
 use crate::replication::AntiEntropy;
-use crate::{Address, Contact, Distance, Duration, Event, Key, Kind, NodeId, Record, UnixTime};
+use crate::{
+    Address, Contact, Distance, Duration, Event, Key, Kind, NodeId, Read, Record, UnixTime,
+};
 
 impl<A: Address> Kademlia<A> {
     /// The roster of this node's cluster; `None` in the other kinds of network.
@@ -78,6 +81,18 @@ impl<A: Address> Kademlia<A> {
                     let round = sources.into_iter().map(|peer| (peer, segments.clone()));
                     let task = AntiEntropy::new(self.config.policy(), vec![round.collect()], true);
                     self.start(None, Task::Copy(task), None);
+                }
+                Action::Sweep(op) => self.ask_store(Purpose::Sweep, op),
+                Action::Read(pair @ (slot, _)) => {
+                    let id = self.next_query_id();
+                    self.with_cluster(|cluster| cluster.on_read_started(id, pair));
+                    let search = Search {
+                        key: slot.key,
+                        kind: slot.kind,
+                        read: Read::Quorum,
+                        quorum: None,
+                    };
+                    self.start_quorum_query(id, QuorumCommand::Read(search));
                 }
                 Action::VotersChanged => self.on_voters_changed(),
                 Action::Emit(event) => {
@@ -189,9 +204,12 @@ impl<A: Address> Kademlia<A> {
             return Err(RequestEnd::Excluded);
         }
         let query = request.query.and_then(|query| self.queries.get(query));
-        if query.is_some_and(Query::is_copy)
-            && matches!(request.kind, RequestKind::Compare { .. })
-            && !cluster.is_source(from.id, responder)
+        let (is_copy, is_repair) =
+            query.map_or((false, false), |query| (query.is_copy(), query.is_repair()));
+        let has_other_drops = responder.is_some_and(|peer| !cluster.shares_drops_with(peer));
+        if matches!(request.kind, RequestKind::Compare { .. })
+            && (is_copy && !cluster.is_source(from.id, responder)
+                || (is_copy || is_repair) && has_other_drops)
         {
             return Err(RequestEnd::NotSent);
         }

@@ -507,6 +507,7 @@ mod tests {
                                 observed: to.address,
                                 version: None,
                                 network_kind: crate::NetworkKind::Open,
+                                is_kind_guessed: false,
                                 stores: true,
                             },
                             _ => Response::Nodes {

@@ -34,7 +34,7 @@ impl<A: Address> Kademlia<A> {
             // Checked periodically instead of at every PONG, because the first few readings may
             // come from wrong clocks.
             self.check_clock();
-            self.check_network_kind();
+            self.warn_of_other_kinds();
         }
         if self.replication.poll_heartbeat(&mut self.rng, now) {
             self.check_storing_nodes();

@@ -196,7 +196,10 @@ impl<A: Address> Kademlia<A> {
 
     /// Begins a waiting operation if the node has joined and no earlier put is using the same slot.
     fn try_begin(&mut self, id: QueryId) {
-        let has_joined = self.poll_joined();
+        let has_joined = self.poll_joined() && self.check_network_kind().is_ok();
+        let patience = self
+            .check_network_kind()
+            .map_or(Duration::ZERO, |()| QUERY_TIMEOUT);
         let is_behind_another = self.operations.is_behind_another(id);
         let operation = self.operations.running.get_mut(&id);
         let Some(operation) = operation.filter(|operation| operation.phase == Phase::Waiting)
@@ -207,7 +210,7 @@ impl<A: Address> Kademlia<A> {
         if !has_joined {
             self.join.has_waiting_operations = true;
             let earliest = self.now.monotonic.after(Duration::ZERO);
-            let deadline = (operation.started + QUERY_TIMEOUT).max(earliest);
+            let deadline = (operation.started + patience).max(earliest);
             return self.timers.set(Timer::Operation(id), deadline);
         }
 
@@ -234,11 +237,11 @@ impl<A: Address> Kademlia<A> {
             return;
         };
 
+        let error = self.check_network_kind().err();
+        let error = error.unwrap_or(QueryError::StillJoining);
         match (operation.phase, &operation.machine) {
-            (Phase::Waiting, Machine::Get(_)) => self.end_get(id, Err(QueryError::StillJoining)),
-            (Phase::Waiting, Machine::Put(_)) => {
-                self.end_put(id, Err(QueryError::StillJoining.into()));
-            }
+            (Phase::Waiting, Machine::Get(_)) => self.end_get(id, Err(error)),
+            (Phase::Waiting, Machine::Put(_)) => self.end_put(id, Err(error.into())),
             _ => self.operations.replies.push_back((id, Reply::Ready)),
         }
     }
@@ -246,6 +249,12 @@ impl<A: Address> Kademlia<A> {
     /// Passes the result of a query to its operation, or else to the application.
     pub(super) fn report(&mut self, event: Event<A>) {
         match event {
+            Event::Found(ended)
+                if let Some(cluster) = &mut self.cluster
+                    && cluster.is_reading(ended.query) =>
+            {
+                cluster.on_read_ended(ended);
+            }
             Event::Found(ended) => self.reply(ended.query, Reply::Found(ended.result), ended.stats),
             Event::Stored(ended) if self.operations.contains(ended.query) => {
                 self.reply(ended.query, Reply::Sent(ended.result), ended.stats);

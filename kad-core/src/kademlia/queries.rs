@@ -28,8 +28,8 @@ use crate::query::{
 use crate::quorum::WriteGoal;
 use crate::replication::replicas::Payload;
 use crate::replication::{
-    AntiEntropy, BulkWrite, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish, StoreReason,
-    StoreTask, Write,
+    AntiEntropy, CensusGoal, MAX_BULK_BYTES, OFFER_THRESHOLD, Publish, StoreReason, StoreTask,
+    Write, WriteOptions,
 };
 use crate::routing::maintenance::first_sparse_bucket;
 use crate::slab::Handle;
@@ -149,16 +149,18 @@ impl<A: Address> Kademlia<A> {
                     QuorumCommand::Write(Write {
                         record,
                         expected,
-                        republish,
-                        goal: WriteGoal::new(wait),
-                        quorum: wait.replicas(),
+                        options: WriteOptions {
+                            republish,
+                            goal: WriteGoal::new(wait),
+                            quorum: wait.replicas(),
+                        },
                         client: None,
                     }),
                 );
             }
             Command::StoreMany { records, republish } => {
                 let payloads = records.into_iter().map(Payload::Record);
-                return self.start_bulk_write(id, payloads, BulkWrite::to_all(republish));
+                return self.start_bulk_write(id, payloads, WriteOptions::to_all(republish));
             }
             Command::ExtendTtl {
                 keys,
@@ -174,9 +176,9 @@ impl<A: Address> Kademlia<A> {
                 return self.start_bulk_write(
                     id,
                     keys.into_iter().map(extension),
-                    BulkWrite {
+                    WriteOptions {
                         quorum,
-                        ..BulkWrite::to_all(false)
+                        ..WriteOptions::to_all(false)
                     },
                 );
             }
@@ -209,7 +211,11 @@ impl<A: Address> Kademlia<A> {
             }
             Command::CountReplicas { leased_only: false } => (self.census(CensusGoal::Count), None),
             Command::Synchronize { contact } => (
-                Task::AntiEntropy(AntiEntropy::of_shared_set(self.local_id(), contact)),
+                Task::AntiEntropy(AntiEntropy::of_shared_set(
+                    self.config.policy(),
+                    self.local_id(),
+                    contact,
+                )),
                 None,
             ),
         };
@@ -253,7 +259,7 @@ impl<A: Address> Kademlia<A> {
         &mut self,
         id: QueryId,
         payloads: impl Iterator<Item = Payload>,
-        write: BulkWrite,
+        write: WriteOptions,
     ) {
         let payloads = payloads.take(MAX_BULK).collect();
         self.start_quorum_query(id, QuorumCommand::BulkWrite(payloads, write));
@@ -262,7 +268,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn plan_bulk_write(
         &mut self,
         payloads: Vec<Payload>,
-        write: BulkWrite,
+        write: WriteOptions,
     ) -> (Task<A>, Lookup<A>) {
         let policy = self.placement_policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
         let first = payloads.first().map_or_else(Key::default, Payload::key);

@@ -178,12 +178,17 @@ impl<A: Address> Kademlia<A> {
 
     /// Records the result of the fetch phase and moves on to the census.
     pub(super) fn on_fetched(&mut self, task: &AntiEntropy<A>) {
-        if task.is_complete() && !self.table.is_empty() {
+        // In an open network, a fetch is complete without its slow peers. They may be the only earlier
+        // holders, so a newcomer gives them a second attempt, which waits for them.
+        let has_tried_all = task.has_compared_with_all() || self.catch_up.is_retrying();
+        let is_complete = task.is_complete()
+            && (has_tried_all || self.join.records != Records::Fetching || !task.has_completed());
+        if is_complete && !self.table.is_empty() {
             self.join.records = Records::Fetched;
         }
 
         self.end_catch_up(task);
-        self.replication.has_fetched_all = task.is_complete();
+        self.replication.has_fetched_all = is_complete;
         self.replication.has_made_progress = task.transferred() > 0;
         self.stats.records_pulled += task.transferred();
         self.stats.left_to_fetch = task.left_to_fetch();

@@ -257,19 +257,27 @@ impl<A: Address> Kademlia<A> {
             };
         }
 
-        if !request.is_to_client {
+        let mut clock = clock;
+        if let Response::Pong {
+            unix,
+            network_kind,
+            is_kind_guessed,
+            ref observed,
+            ..
+        } = response
+        {
+            clock = Some(unix);
+            self.on_kind_of_peer(from, network_kind, is_kind_guessed);
+            self.with_cluster(|cluster| cluster.on_observed(observed));
+        }
+        if !request.is_to_client && self.check_network_kind().is_ok() {
             self.add_contact(from, rtt, stores);
         }
 
         let rtt = rtt.unwrap_or_else(|| now.since(request.sent));
-        if let Response::Pong {
-            unix, network_kind, ..
-        } = response
-        {
+        if let Some(unix) = clock {
             // The peer read its clock half a round trip ago.
-            self.on_pong(from, unix, now.before(rtt / 2), network_kind);
-        } else if let Some(unix) = clock {
-            self.on_pong(from, unix, now.before(rtt / 2), self.config.network_kind);
+            self.on_clock_of_peer(from, unix, now.before(rtt / 2));
         }
 
         if let Response::Nodes { closer, .. } = &response

@@ -56,6 +56,7 @@ impl<A: Address> Kademlia<A> {
                         observed,
                         version: None,
                         network_kind: self.config.network_kind,
+                        is_kind_guessed: self.config.adopts_network_kind,
                         stores: self.takes_records(),
                     },
                 );

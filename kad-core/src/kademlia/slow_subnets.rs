@@ -65,6 +65,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Lets the lookup of a query continue without its slow subnets.
     pub(super) fn suspend_slow_subnets(&mut self, handle: Handle) {
+        self.update_referrers(handle);
         let query = self.queries.get(handle);
         let Some(lookup) = query.and_then(|query| query.lookup.as_ref()) else {
             return;
@@ -103,6 +104,30 @@ impl<A: Address> Kademlia<A> {
 
         if let Some(lookup) = &mut self.queries[handle].lookup {
             lookup.set_slow_subnets(slow);
+        }
+    }
+
+    /// Passes the peers that have named the contacts of overdue requests to the measurement of delays.
+    fn update_referrers(&mut self, handle: Handle) {
+        let Some(query) = self.queries.get_mut(handle) else {
+            return;
+        };
+        let Some(lookup) = query.lookup.as_mut() else {
+            return;
+        };
+        if lookup
+            .delays
+            .first_deadline()
+            .is_none_or(|at| at > self.now.monotonic)
+        {
+            return;
+        }
+
+        for &request in &query.requests {
+            let referrers = lookup.referrers(self.requests[request].contact.id);
+            if !referrers.is_empty() {
+                lookup.delays.on_named(request, referrers);
+            }
         }
     }
 

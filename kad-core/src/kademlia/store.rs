@@ -61,6 +61,8 @@ pub(super) enum Purpose<A> {
     Redated,
     /// Loading or saving the state of the cluster.
     Cluster,
+    /// Listing and setting aside the pairs of a sweep.
+    Sweep,
     /// Removing expired records.
     Expire,
 }
@@ -201,6 +203,7 @@ impl<A: Address> Kademlia<A> {
             }
             Purpose::Operation(id) => self.operations.replies.push_back((id, Reply::Store(reply))),
             Purpose::Cluster => self.with_cluster(|cluster| cluster.on_store_reply(reply)),
+            Purpose::Sweep => self.with_cluster(|cluster| cluster.on_sweep_reply(reply)),
             Purpose::Scan => self.on_scanned(reply.into_due()),
             Purpose::Refetched => {
                 // The store brings a lease forward if its new version expires sooner.

@@ -101,9 +101,14 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Whether operations may begin. Asks for the size of a private network if that is still missing.
+    /// Whether operations may begin. Asks for the kind of network, or for the size of a private network, if
+    /// that is still missing.
     pub(super) fn poll_joined(&mut self) -> bool {
         if self.join.is_running {
+            return false;
+        }
+        if !self.config.knows_network_kind && !self.table.is_empty() {
+            self.read_clocks();
             return false;
         }
 
@@ -165,7 +170,7 @@ impl<A: Address> Kademlia<A> {
             Coverage::UnknownKind
         } else if self.is_clock_ahead() {
             Coverage::ClockAhead
-        } else if self.join.records == Records::Fetching {
+        } else if self.join.records == Records::Fetching || !self.config.knows_network_kind {
             Coverage::Joining
         } else {
             Coverage::Full

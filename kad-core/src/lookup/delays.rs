@@ -163,6 +163,15 @@ impl Delays {
         }
     }
 
+    /// These peers have named the contact by now. If they are in several subnets, none is to blame.
+    pub(crate) fn on_named(&mut self, request: Handle, referrers: Referrers) {
+        if referrers.sole().is_none()
+            && let Some(wait) = self.find(request)
+        {
+            wait.referrer = None;
+        }
+    }
+
     pub(crate) fn on_ended(&mut self, request: Handle, now: Instant) {
         if let Some(wait) = self.find(request) {
             wait.end = Some(now);

@@ -572,6 +572,7 @@ impl Transaction {
                 observed: self.to,
                 version: None,
                 network_kind: crate::NetworkKind::Open,
+                is_kind_guessed: false,
                 stores: true,
             },
             (Some(_), _) => crate::protocol::message::Response::Nodes {

@@ -4,6 +4,9 @@
 //! (`version_cache.rs`). The holders of a key change over time, so a quorum can return an older
 //! version than an earlier quorum did. In that case the get returns the cached version, which keeps
 //! reads monotonic, and has that version stored again.
+//!
+//! A quorum of a cluster has each acknowledged write, so there a confirmed result overrules the cache:
+//! the cluster was restored from a backup, or has dropped a tombstone.
 
 use alloc::boxed::Box;
 
@@ -64,21 +67,37 @@ impl<A> Get<A> {
     /// Compares the result of the query with the version cache.
     fn on_found(&mut self, found: Found<A>, cx: &mut Context<'_>) -> GetStep<A> {
         let Search {
-            key, kind, read, ..
+            key,
+            kind,
+            read,
+            quorum,
         } = self.search;
         if !kind.has_one_version() || read == Read::CountReplicas {
             return Step::Done(Ok(found));
         }
 
+        let slot = Slot::new(key, kind);
+        let is_decisive = cx.config.policy().has_roster
+            && found.is_confirmed()
+            && quorum.is_none()
+            && !matches!(read, Read::First | Read::Large);
         let held = found.records.first();
-        match cx
-            .versions
-            .newest(Slot::new(key, kind), held.cloned(), cx.now.unix)
+        let cached = cx.versions.newest(slot, None, cx.now.unix);
+        if is_decisive
+            && cached.as_ref() != held
+            && !cx.versions.is_spreading(slot, cx.now.monotonic)
         {
-            // The holders have nothing. In a cluster, the pair may have been deleted and its
-            // tombstone dropped since, so returning the cached version could resurrect it.
+            cx.versions.forget(slot);
+        }
+        if let Some(held) = held {
+            cx.versions.observe(held, found.is_spreading, cx.now);
+        }
+
+        match cx.versions.newest(slot, None, cx.now.unix) {
+            // The holders have nothing. The pair may have been deleted and its tombstone dropped
+            // since, so returning the cached version could resurrect it.
             Some(cached) if held.is_none() && is_pair_of_cluster(&cached, cx) => {
-                cx.versions.forget(cached.slot());
+                cx.versions.forget(slot);
                 Step::Done(Ok(found))
             }
             // The cached version is newer. Validate it again before returning it, because the
@@ -111,7 +130,10 @@ impl<A> Get<A> {
                     .newest(slot, found.records.first().cloned(), cx.now.unix);
             }
             _ => {
-                if cx.versions.try_start_repair(slot, cx.now.monotonic) {
+                // The voters of a cluster repair each other, and a reader must not undo a restore.
+                if !cx.config.policy().has_roster
+                    && cx.versions.try_start_repair(slot, cx.now.monotonic)
+                {
                     cx.restore = Some(cached.clone());
                 }
                 found.records = alloc::vec![cached];

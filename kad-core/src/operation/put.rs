@@ -362,7 +362,8 @@ impl<A: Address> Put<A> {
 
         match judgement? {
             Judgement::Succeed => {
-                cx.versions.observe(attempt.record.clone(), cx.now.unix);
+                let is_spreading = stored.count.check(None).is_err();
+                cx.versions.observe(&attempt.record, is_spreading, cx.now);
                 Ok(Step::Done(self.written(stored, cx)))
             }
             Judgement::Resend => {

@@ -8,7 +8,7 @@
 use alloc::collections::BTreeMap;
 
 use crate::record::{Slot, precedence};
-use crate::{Duration, Instant, Record, UnixTime};
+use crate::{Duration, Instant, Now, Record, UnixTime};
 
 /// The maximum number of cached records.
 const MAX_CACHED_VERSIONS: usize = 1024;
@@ -18,6 +18,9 @@ const MAX_CACHED_BYTES: usize = 4 << 20;
 
 /// Minimum interval between repairs of one record.
 const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time in which a write or a read repair brings a version from one holder to a quorum.
+const SPREAD_TIME: Duration = Duration::from_secs(5);
 
 /// A cache of the newest versions.
 #[derive(Debug, Default)]
@@ -34,6 +37,8 @@ struct Entry {
     used: u64,
     /// When this version was last stored again because holders had an older one.
     repaired: Option<Instant>,
+    /// Until when this version may be on its way to a quorum; `None` if that is not known.
+    spreads_until: Option<Instant>,
 }
 
 impl VersionCache {
@@ -48,19 +53,50 @@ impl VersionCache {
         let cached = self
             .remove(slot)
             .filter(|entry| entry.record.expiry() > now && !entry.record.is_postdated(now));
-        let repaired = cached.as_ref().and_then(|entry| entry.repaired);
 
         // On a tie, `max_by` returns the last element, so `found` wins.
-        let versions = cached.map(|entry| entry.record).into_iter().chain(found);
+        let versions = cached.iter().map(|entry| &entry.record).chain(&found);
         let newest = versions.max_by(|one, other| precedence(one.as_raw(), other.as_raw()))?;
-        self.insert(slot, newest.clone(), repaired);
-        Some(newest)
+        let is_known = |entry: &&Entry| entry.record.version() == newest.version();
+        self.uses += 1;
+        let entry = Entry {
+            record: newest.clone(),
+            used: self.uses,
+            repaired: cached.as_ref().and_then(|entry| entry.repaired),
+            spreads_until: (cached.as_ref().filter(is_known)).and_then(|entry| entry.spreads_until),
+        };
+        self.insert(slot, entry);
+        Some(newest.clone())
+    }
+
+    /// Notes whether a version that was just seen may be at fewer holders than a quorum. Seeing it again
+    /// does not prolong that doubt.
+    fn set_spreading(&mut self, record: &Record, is_spreading: bool, now: Instant) {
+        let entry = self.records.get_mut(&record.slot());
+        let Some(entry) = entry.filter(|entry| entry.record.version() == record.version()) else {
+            return;
+        };
+        if is_spreading {
+            entry.spreads_until.get_or_insert(now + SPREAD_TIME);
+        } else {
+            entry.spreads_until = Some(Instant::ZERO);
+        }
+    }
+
+    /// Whether a quorum may lack the cached version only because it is still on its way.
+    pub(crate) fn is_spreading(&self, slot: Slot, now: Instant) -> bool {
+        let until = self
+            .records
+            .get(&slot)
+            .and_then(|entry| entry.spreads_until);
+        until.is_some_and(|until| now < until)
     }
 
     /// Remembers a signed record or a key-value pair, unless a newer version is known.
-    pub(crate) fn observe(&mut self, record: Record, now: UnixTime) {
+    pub(crate) fn observe(&mut self, record: &Record, is_spreading: bool, now: Now) {
         if record.kind().has_one_version() {
-            self.newest(record.slot(), Some(record), now);
+            self.newest(record.slot(), Some(record.clone()), now.unix);
+            self.set_spreading(record, is_spreading, now.monotonic);
         }
     }
 
@@ -91,14 +127,8 @@ impl VersionCache {
         is_due
     }
 
-    fn insert(&mut self, slot: Slot, record: Record, repaired: Option<Instant>) {
-        self.uses += 1;
-        self.bytes += record.as_bytes().len();
-        let entry = Entry {
-            record,
-            used: self.uses,
-            repaired,
-        };
+    fn insert(&mut self, slot: Slot, entry: Entry) {
+        self.bytes += entry.record.as_bytes().len();
         self.records.insert(slot, entry);
 
         while self.records.len() > MAX_CACHED_VERSIONS || self.bytes > MAX_CACHED_BYTES {
@@ -110,7 +140,7 @@ impl VersionCache {
         }
     }
 
-    /// Drops a version that the node no longer accepts.
+    /// Drops a version that the node no longer accepts, or that its cluster no longer has.
     pub(crate) fn forget(&mut self, slot: Slot) {
         self.remove(slot);
     }

@@ -277,6 +277,8 @@ pub enum Response<A, R = Record> {
         version: Option<String>,
         /// The kind of network for which the responder is set up.
         network_kind: NetworkKind,
+        /// Whether the responder has only guessed that kind, and would adopt another kind.
+        is_kind_guessed: bool,
         /// Whether the responder stores records for others.
         stores: bool,
     },

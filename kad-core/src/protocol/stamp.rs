@@ -1,5 +1,7 @@
 //! How messages name the roster of a cluster.
 
+use crate::UnixTime;
+
 /// The random id of a cluster. Clusters with different ids exchange no records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -60,6 +62,8 @@ pub struct Responder {
     pub incarnation: u64,
     /// Whether the peers of the sender have confirmed that its store is current.
     pub is_confirmed: bool,
+    /// The latest drop of tombstones that the store of the sender has applied; 0 if there is none.
+    pub applied_drop: UnixTime,
 }
 
 impl Responder {

@@ -66,7 +66,7 @@ pub(crate) struct ReadPolicy {
 impl ReadPolicy {
     /// The quorums in a large network.
     fn quorums(&self) -> Quorums {
-        Quorums::of_large_network(self.k)
+        Quorums::new(self.k)
     }
 }
 
@@ -547,6 +547,17 @@ impl<A: Address> FindValueTask<A> {
             && !self.may_have_missed_a_write(lookup)
             && !end.stats.timed_out;
 
+        if shortfall.is_none() && self.has_found_dropped_pair() {
+            return Ok(outcome::Found {
+                records: Vec::new(),
+                withdrawals: Vec::new(),
+                holders: Vec::new(),
+                is_complete,
+                is_spreading: false,
+                shortfall,
+            });
+        }
+
         // The caller keeps only the first providers, which one subnet must not be able to choose.
         let records = match self.read {
             Read::Providers(wanted) if wanted < usize::MAX => self.versions.records_by_trust(),
@@ -559,8 +570,20 @@ impl<A: Address> FindValueTask<A> {
             withdrawals,
             holders: self.holders.clone(),
             is_complete,
+            is_spreading: self.policy.network.has_roster && self.is_spreading(lookup),
             shortfall,
         })
+    }
+
+    /// Whether only nodes without a vote have the pair, and its tombstone may have been dropped.
+    fn has_found_dropped_pair(&self) -> bool {
+        let Some(named) = &self.voters.named else {
+            return false;
+        };
+        let has_vote = |holder| named.has_vote(peer_id(holder));
+        let mut records = self.versions.records();
+        records.any(|record| record.kind() == Kind::KeyValue && named.predates_drop(record))
+            && !self.holders.iter().any(has_vote)
     }
 
     /// The request for a page; `None` for the first page.

@@ -226,7 +226,7 @@ impl World {
     }
 
     fn put(&mut self, network_size: Option<NetworkSize>) -> Activity {
-        let reason = StoreReason::Publish { republish: false };
+        let reason = StoreReason::Publish;
         let policy = PlacementPolicy {
             chunk_replicas: 5,
             network: crate::NetworkKind::Open.policy(),

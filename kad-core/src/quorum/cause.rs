@@ -41,6 +41,8 @@ pub enum Reason {
     NotAdmitted,
     /// The node does not answer in time.
     Unreachable,
+    /// The node has joined, and has not yet compared its records with the earlier holders.
+    Joining,
     /// The node does not store this kind of record.
     UnknownKind,
     /// The node is too far from the key.
@@ -126,6 +128,10 @@ impl fmt::Display for Cause {
             ),
             Reason::NotAdmitted => write!(f, "{count} peer{s} {does} not admit this node"),
             Reason::Unreachable => write!(f, "{nodes} {is} unreachable"),
+            Reason::Joining => write!(
+                f,
+                "{nodes} {has} just joined, and the earlier holders do not answer"
+            ),
             Reason::UnknownKind if self.is_unanimous => write!(f, "no peer stores {records}"),
             Reason::UnknownKind => write!(f, "{count} peer{s} {does} not store {records}"),
             Reason::NotNear => write!(f, "{nodes} {is} too far from the key"),

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use super::{Cause, Quorums, Reason, majority};
+use super::{Cause, Reason, majority};
 
 /// How many replicas of a record a write has stored, and why any are missing.
 ///
@@ -19,9 +19,6 @@ pub struct ReplicaCount {
     /// N: `configured`, or the number of storing nodes if that is smaller. Full and unreachable
     /// nodes count too. If subnets vote, this is a number of subnets.
     pub replication_factor: usize,
-    /// Whether the write has ended with fewer acknowledgements than the write quorum W. A confirmed
-    /// read may then miss it, until repair has added replicas.
-    pub is_majority_only: bool,
     /// Missing replicas whose nodes have not answered yet. The write continues in the background.
     pub pending: u16,
     /// Nodes that have no space for the record.
@@ -119,7 +116,6 @@ impl ReplicaCount {
     pub fn limited_to(mut self, limit: usize) -> Self {
         self.configured = self.configured.min(limit);
         self.replication_factor = self.replication_factor.min(limit);
-        self.is_majority_only &= self.counted() < self.replication_factor;
         self
     }
 
@@ -130,11 +126,8 @@ impl ReplicaCount {
         self.replicas += usize::from(newer);
         self.subnets = self.subnets.map(|subnets| subnets + usize::from(newer));
         self.refusing -= newer;
-
-        let quorums = Quorums::of_large_network(self.replication_factor);
-        self.is_majority_only &= self.counted() < quorums.write;
         self.cause
-            .take_if(|cause| cause.reason == super::Reason::NewerVersion);
+            .take_if(|cause| cause.reason == Reason::NewerVersion);
     }
 
     /// Whether the write has missed its majority and some nodes were unreachable.

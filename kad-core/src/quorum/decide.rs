@@ -2,7 +2,7 @@
 //!
 //! `decide/cases.txt` lists the decisions for typical networks.
 
-use super::{Quorums, Reason, Shortfall, Tally, Vote, Wait, majority};
+use super::{Reason, Shortfall, Tally, Vote, Wait, majority};
 
 /// What a read or a write needs the votes for.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +21,9 @@ pub(crate) enum Goal {
         answers: Option<usize>,
         silent: usize,
     },
+    /// A read counts the empty answers of newcomers, which the tally leaves out. This number of `late`
+    /// peers has neither answered nor failed.
+    CountNewcomers { late: usize },
 }
 
 /// When a write returns.
@@ -102,6 +105,11 @@ pub(crate) fn decide(tally: &Tally, goal: Goal) -> Decision {
         Goal::ConfirmWithout { answers, silent } => {
             Decision::met_if(silent < half && is_confirmed_safely(tally, answers))
         }
+        // Each silent node may be an earlier holder, and a majority of those has the earlier writes.
+        Goal::CountNewcomers { late } => {
+            let silent = tally.silent_votes() + late;
+            Decision::met_if(silent == 0 || tally.votes(Vote::Yes) > silent)
+        }
     }
 }
 
@@ -124,8 +132,7 @@ fn has_write_quorum(tally: &Tally, replicas: Option<usize>) -> bool {
     // Routing tables admit few contacts per subnet, so a shared subnet may have more nodes than this
     // node knows. Use the write quorum of a large network, capped at N.
     let default = if tally.may_be_dominated() {
-        let large = Quorums::of_large_network(count.configured);
-        large.write.min(count.replication_factor)
+        majority(count.configured).min(count.replication_factor)
     } else {
         tally.quorums().write
     };

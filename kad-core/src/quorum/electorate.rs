@@ -8,7 +8,7 @@ use super::{Reason, Tally, Vote};
 use crate::protocol::stamp::{Responder, Stamp};
 use crate::record::Slot;
 use crate::routing::holders::reach;
-use crate::{Key, Kind, NodeId};
+use crate::{Key, Kind, NodeId, Record, UnixTime};
 
 /// The voters that one roster names for reads, or for writes.
 #[derive(Debug, Clone)]
@@ -118,6 +118,8 @@ pub(crate) struct NamedVoters {
     local_incarnation: Option<u64>,
     /// The incarnation of each voter that has answered; `None` once any of its responses has not counted.
     incarnations: BTreeMap<NodeId, Option<u64>>,
+    /// The latest drop of tombstones that this node or any responder has applied.
+    latest_drop: UnixTime,
 }
 
 impl NamedVoters {
@@ -133,6 +135,7 @@ impl NamedVoters {
             local,
             local_incarnation: incarnation_under(stamp, responder),
             incarnations: BTreeMap::new(),
+            latest_drop: responder.map_or_else(UnixTime::default, |local| local.applied_drop),
         }
     }
 
@@ -146,6 +149,22 @@ impl NamedVoters {
         if *known != incarnation {
             *known = None;
         }
+        if let Some(responder) = responder {
+            self.latest_drop = self.latest_drop.max(responder.applied_drop);
+        }
+    }
+
+    /// Whether the answer of a node counts; `None` is this node.
+    pub(crate) fn has_vote(&self, node: Option<NodeId>) -> bool {
+        let id = node.unwrap_or(self.local);
+        let mut machines = self.electorate.sets.iter().flat_map(VoterSet::machines);
+        machines.any(|machine| machine.id == id && self.vote_of(machine, Vote::Yes) == Vote::Yes)
+    }
+
+    /// Whether a record is older than a drop of tombstones.
+    pub(crate) fn predates_drop(&self, record: &Record) -> bool {
+        self.latest_drop > UnixTime::default()
+            && UnixTime::from_micros(record.version()) <= self.latest_drop
     }
 
     /// This node has saved other voters, so it no longer votes under the roster of the query.

@@ -1,9 +1,5 @@
 //! The sizes of quorums: the formulas for N, W and R.
 
-/// The minimum R in a large network, unless N is smaller. With fewer answers, a few faulty holders
-/// could decide a read.
-const MIN_READ_QUORUM: usize = 6;
-
 /// N, W and R of one record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Quorums {
@@ -16,18 +12,9 @@ pub(crate) struct Quorums {
 }
 
 impl Quorums {
-    /// The quorums among `storing` nodes, for a record that has `configured` replicas in a large
-    /// network.
-    pub(super) fn new(storing: usize, configured: usize) -> Self {
-        let holders = storing.min(configured).max(1);
-        if storing > configured {
-            return Self::of_large_network(holders);
-        }
-        Self::of_named_holders(holders)
-    }
-
-    /// The quorums among holders that all nodes agree on: a majority.
-    pub(crate) const fn of_named_holders(holders: usize) -> Self {
+    /// The quorums of a record with this number of holders. Majorities overlap even if the reader and
+    /// the writer disagree on whether the network has further nodes.
+    pub(crate) const fn new(holders: usize) -> Self {
         Self {
             holders,
             write: majority(holders),
@@ -41,18 +28,6 @@ impl Quorums {
             holders,
             write: holders,
             read: holders,
-        }
-    }
-
-    /// The quorums in a network with more nodes than holders. W is three quarters of the holders, as
-    /// in Optimistic Provide of IPFS.
-    pub(crate) fn of_large_network(holders: usize) -> Self {
-        let write = (3 * holders).div_ceil(4);
-        let overlap = holders + 1 - write;
-        Self {
-            holders,
-            write,
-            read: overlap.max(MIN_READ_QUORUM).min(holders),
         }
     }
 

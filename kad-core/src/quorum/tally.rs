@@ -20,6 +20,9 @@ use crate::{Address, Contact, Distance, Key, Kind, NodeId, Verdict};
 /// Any additional peer counts only while it is a candidate.
 const MAX_PEERS: usize = 512;
 
+/// The reasons of nodes that have not answered.
+const SILENCE: [Reason; 3] = [Reason::Unreachable, Reason::NotJoined, Reason::PeersLost];
+
 /// What one node contributes to a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Vote {
@@ -386,6 +389,12 @@ impl Tally {
         count(&self.votes, vote)
     }
 
+    /// The number of voters that have failed to answer.
+    pub(super) fn silent_votes(&self) -> usize {
+        let counts = SILENCE.map(|reason| self.votes(Vote::No(reason)));
+        counts.into_iter().sum()
+    }
+
     /// The number of nodes that have acknowledged a write, whether or not each has a vote.
     pub(super) fn acknowledgements(&self) -> usize {
         count(&self.nodes, Vote::Yes) + self.uncounted
@@ -395,7 +404,7 @@ impl Tally {
         if self.needs_all {
             return Quorums::of_all(self.storing);
         }
-        let quorums = Quorums::new(self.storing, self.configured);
+        let quorums = Quorums::new(self.storing.min(self.configured).max(1));
         if self.counts_subnets && self.kind != Kind::Immutable {
             quorums.with_second_overlap()
         } else {
@@ -418,7 +427,12 @@ impl Tally {
         };
         let full = nodes(&[Reason::Full]);
         let key_full = nodes(&[Reason::KeyFull]);
-        let failing = nodes(&[Reason::Failing, Reason::Postponed, Reason::CannotVote]);
+        let failing = nodes(&[
+            Reason::Failing,
+            Reason::Postponed,
+            Reason::CannotVote,
+            Reason::Joining,
+        ]);
         let refusing = nodes(&[
             Reason::NewerVersion,
             Reason::RateLimited,
@@ -429,7 +443,7 @@ impl Tally {
             Reason::Denied,
             Reason::NotAdmitted,
         ]);
-        let silent = nodes(&[Reason::Unreachable, Reason::NotJoined, Reason::PeersLost]);
+        let silent = nodes(&SILENCE);
 
         // There can be more voters than replicas, so report pending and unreachable nodes only up
         // to the number of missing replicas.
@@ -447,7 +461,6 @@ impl Tally {
             subnets: self.counts_subnets.then_some(counted),
             configured: self.configured,
             replication_factor: quorums.holders,
-            is_majority_only: self.has_ended && counted < quorums.write,
             pending: saturate(pending),
             full: saturate(full),
             key_full: saturate(key_full),

@@ -118,7 +118,7 @@ impl VoterSet {
             return true;
         }
 
-        let quorums = Quorums::of_named_holders(voters.len().min(k));
+        let quorums = Quorums::new(voters.len().min(k));
         fewest_chosen(&voters, k)[quorums.holders] >= needed(quorums)
     }
 }

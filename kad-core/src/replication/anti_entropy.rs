@@ -35,8 +35,7 @@ use crate::protocol::summary::{Difference, Fingerprint, MAX_COMPARED, Segment, f
 use crate::record::MAX_RECORD;
 use crate::task::{InvalidResponse, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
-    Address, Contact, Duration, Event, Instant, NetworkKind, NodeId, Record, StoreOp, StoreReply,
-    Verdict,
+    Address, Contact, Duration, Event, Instant, NodeId, Record, StoreOp, StoreReply, Verdict,
 };
 
 /// Limit on the parts queued for comparison in a session. One response adds up to 1,024 parts, and
@@ -212,14 +211,9 @@ impl<A: Address> AntiEntropy<A> {
     }
 
     /// Compares the shared set with one peer, unless that is the `local` node.
-    pub(crate) fn of_shared_set(local: NodeId, peer: Contact<A>) -> Self {
+    pub(crate) fn of_shared_set(network: NetworkPolicy, local: NodeId, peer: Contact<A>) -> Self {
         let round = (peer.id != local).then(|| (peer, vec![Segment::SHARED]));
-        // Only the members of a cluster have a shared set.
-        Self::new(
-            NetworkKind::Cluster.policy(),
-            vec![Vec::from_iter(round)],
-            true,
-        )
+        Self::new(network, vec![Vec::from_iter(round)], true)
     }
 
     /// Lets each peer take until [`IDLE_TIMEOUT`], however fast the other peers are.
@@ -325,7 +319,8 @@ impl<A: Address> AntiEntropy<A> {
         self.exhausted.len()
     }
 
-    const fn has_completed(&self) -> bool {
+    /// Whether any session has compared all of its parts.
+    pub(crate) const fn has_completed(&self) -> bool {
         !self.completed.is_empty()
     }
 

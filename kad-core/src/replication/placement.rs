@@ -10,7 +10,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::replicas::{Next, Payload, Replicas};
+use super::replicas::{Next, Payload, Replicas, WriteOptions};
 use crate::id::prefix::Prefix;
 use crate::interface::input::UnreadValue;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, SybilDefence};
@@ -61,10 +61,8 @@ pub(super) struct RegionPlacement<A> {
     pub(super) policy: PlacementPolicy,
     /// The prefix of the keys whose k closest nodes are known.
     pub(super) known: Prefix,
-    /// [`WriteGoal::is_blind`](crate::quorum::WriteGoal::is_blind).
-    pub(super) is_blind: bool,
-    /// [`Write::quorum`](super::Write::quorum).
-    pub(super) quorum: Option<usize>,
+    /// The options that all records share.
+    pub(super) options: WriteOptions,
     /// The voters of a cluster. The lookup then finds the holders of all records.
     pub(super) electorate: Option<Electorate>,
     nodes: Vec<Recipient<A>>,
@@ -206,8 +204,7 @@ impl<A: Address> RegionPlacement<A> {
         Self {
             policy,
             known: Prefix::ALL,
-            is_blind: false,
-            quorum: None,
+            options: WriteOptions::to_all(false),
             electorate: None,
             nodes: Vec::new(),
             records: Vec::new(),
@@ -330,7 +327,12 @@ impl<A: Address> RegionPlacement<A> {
     /// Adds a record, which is not assigned to nodes yet.
     pub(super) fn add(&mut self, payload: Payload) {
         self.records.push(PlacedRecord {
-            replicas: Replicas::new(&payload, &self.policy, self.policy.offer_threshold),
+            replicas: Replicas::new(
+                &payload,
+                self.options,
+                &self.policy,
+                self.policy.offer_threshold,
+            ),
             payload,
             progress: Progress::Unassigned,
         });
@@ -443,7 +445,7 @@ impl<A: Address> RegionPlacement<A> {
             |node: &&mut Recipient<A>| node.is_found && !node.has_failed && node.sent.is_none();
         self.nodes.iter_mut().filter(is_ready).find_map(|node| {
             let request = match node.next_offer(&mut self.records) {
-                None if may_store => node.next_store(&mut self.records, self.is_blind),
+                None if may_store => node.next_store(&mut self.records, self.options.goal.is_blind),
                 offer => offer,
             }?;
             Some((node.contact.clone(), request))
@@ -538,9 +540,7 @@ impl<A: Address> RegionPlacement<A> {
         for (index, verdict) in sent.into_iter().flatten().zip(verdicts) {
             let is_final = self.records.get_mut(index).is_none_or(|placed| {
                 placed.replicas.on_verdict(id, *verdict)
-                    || placed
-                        .replicas
-                        .decline_resend(&self.nodes[node].contact, self.quorum)
+                    || placed.replicas.decline_resend(&self.nodes[node].contact)
             });
             if !is_final {
                 self.nodes[node].waiting.push(index);

@@ -24,7 +24,7 @@
 use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
-use super::replicas::{Payload, needs_lease_first};
+use super::replicas::{Payload, WriteOptions, needs_lease_first};
 use crate::id::prefix::Prefix;
 use crate::interface::input::{DueRecord, Leased, UnreadValue};
 use crate::interface::outcome::{self, Placement};
@@ -32,7 +32,7 @@ use crate::interface::output::Due;
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, Step};
 use crate::protocol::message::{MAX_RECORDS, Response};
-use crate::quorum::{Goal, Voters, Wait, WriteGoal, decide};
+use crate::quorum::Voters;
 use crate::record::Slot;
 use crate::task::{
     InvalidResponse, LookupUpdate, NextRepublish, QueryAction, QueryEnd, QueryTask, record_query,
@@ -57,34 +57,11 @@ const MAX_PAGE_BYTES: usize = 1 << 20;
 /// is then looked up again, because new nodes may have joined.
 const MAX_PAGES: usize = 16;
 
-/// The options that all records of a bulk write share; see [`Write`](super::Write).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct BulkWrite {
-    pub(crate) republish: bool,
-    pub(crate) wait: Wait,
-    pub(crate) quorum: Option<usize>,
-    pub(crate) is_blind: bool,
-}
-
-impl BulkWrite {
-    /// An unconditional write that waits for all holders.
-    pub(crate) const fn to_all(republish: bool) -> Self {
-        Self {
-            republish,
-            wait: Wait::All,
-            quorum: None,
-            is_blind: false,
-        }
-    }
-}
-
 /// Many records on the way to their holders.
 #[derive(Debug)]
 pub(crate) struct Publish<A> {
     voters: Voters,
     origin: Origin,
-    /// When the application gets its result.
-    wait: Wait,
     /// The current region.
     region: Prefix,
     state: State,
@@ -170,10 +147,10 @@ impl<A: Address> Publish<A> {
     pub(crate) fn for_application(
         region: Prefix,
         records: impl Iterator<Item = Payload>,
-        write: BulkWrite,
+        options: WriteOptions,
         policy: PlacementPolicy,
     ) -> Self {
-        let republish = write.republish;
+        let republish = options.republish;
         let state = if republish {
             State::Leasing
         } else {
@@ -181,9 +158,7 @@ impl<A: Address> Publish<A> {
         };
 
         let mut task = Self::new(Origin::Application { republish }, region, state, policy);
-        task.wait = write.wait;
-        task.placement.is_blind = write.is_blind;
-        task.placement.quorum = write.quorum;
+        task.placement.options = options;
         records.for_each(|payload| task.placement.add(payload));
         task
     }
@@ -214,7 +189,6 @@ impl<A: Address> Publish<A> {
         Self {
             voters: Voters::new(policy.network, policy.k),
             origin,
-            wait: Wait::All,
             region,
             state,
             placement: RegionPlacement::new(policy),
@@ -251,17 +225,13 @@ impl<A: Address> Publish<A> {
     /// have yet to answer. Responsive nodes are always awaited, because that costs little and
     /// provides backpressure for a bulk load.
     pub(crate) fn is_decided(&self, lookup: &Lookup<A>) -> bool {
-        if self.wait == Wait::All
+        if self.placement.options.waits_for_all()
             || self.state != State::Sending
             || !self.placement.waits_only_for_late_nodes()
         {
             return false;
         }
 
-        let goal = WriteGoal {
-            is_blind: self.placement.is_blind,
-            ..WriteGoal::new(self.wait)
-        };
         self.placement
             .records
             .iter()
@@ -269,10 +239,8 @@ impl<A: Address> Publish<A> {
                 Progress::Unassigned => false,
                 Progress::NeedsLookup => true,
                 Progress::Assigned | Progress::Written => {
-                    let tally = placed
-                        .replicas
-                        .tally(&self.voters, Some(lookup), false, |_| true);
-                    decide(&tally, Goal::Return(goal)).is_met()
+                    let decision = placed.replicas.decide(&self.voters, lookup, |_| true);
+                    decision.is_met()
                 }
             })
     }
@@ -295,21 +263,13 @@ impl<A: Address> Publish<A> {
 
         records()
             .filter(|placed| !placed.replicas.is_settled())
-            .all(|placed| {
-                placed
-                    .replicas
-                    .has_majority(&self.voters, lookup, self.placement.quorum, false)
-            })
+            .all(|placed| placed.replicas.has_majority(&self.voters, lookup, false))
     }
 
     /// Whether the write of any record would fail if it ended now.
     pub(crate) fn misses_quorum(&self, lookup: &Lookup<A>) -> bool {
         let mut records = self.placement.records.iter();
-        records.any(|placed| {
-            placed
-                .replicas
-                .misses_quorum(&self.voters, lookup, self.placement.quorum)
-        })
+        records.any(|placed| placed.replicas.misses_quorum(&self.voters, lookup))
     }
 
     /// Sets the nodes that count for the quorums. In a cluster, they are the only holders.
@@ -328,12 +288,7 @@ impl<A: Address> Publish<A> {
         let records = self.placement.records.iter();
         records
             .filter(|placed| matches!(placed.progress, Progress::Assigned | Progress::Written))
-            .map(|placed| {
-                placed
-                    .replicas
-                    .tally(&self.voters, Some(lookup), has_ended, |_| true)
-            })
-            .map(|tally| tally.summarize_write(self.placement.quorum))
+            .map(|placed| placed.replicas.summarize(&self.voters, lookup, has_ended))
             .min_by_key(crate::quorum::Summary::margin)
     }
 
@@ -353,7 +308,9 @@ impl<A: Address> Publish<A> {
     /// Whether sending can start while the lookup is still waiting for late nodes. Late nodes stay
     /// in the replica set until they fail, so starting early does not change any quorum.
     fn may_begin_early(&self, lookup: &Lookup<A>) -> bool {
-        self.wait != Wait::All && lookup.is_settled() && lookup.has_mostly_answers()
+        !self.placement.options.waits_for_all()
+            && lookup.is_settled()
+            && lookup.has_mostly_answers()
     }
 
     /// Writes some records to the local store, with their next due time.
@@ -362,7 +319,7 @@ impl<A: Address> Publish<A> {
         let payloads = indexes.iter().map(|&index| &records[index].payload);
         let entries: Vec<_> = payloads
             .clone()
-            .filter_map(|payload| payload.entry(self.placement.is_blind))
+            .filter_map(|payload| payload.entry(self.placement.options.goal.is_blind))
             .collect();
         let values = payloads
             .map(|payload| (payload.key(), payload.expiry()))
@@ -398,10 +355,6 @@ impl<A: Address> Publish<A> {
             && placed.replicas.local_verdict.is_none()
     }
 
-    fn may_write_locally(&self, placed: &PlacedRecord<A>) -> bool {
-        !self.placement.is_blind || placed.replicas.has_reached_peer()
-    }
-
     /// Writes the next records of the application to the local store as leases.
     fn take_leases(&mut self) -> Option<QueryAction<A>> {
         let records = self.placement.records.iter().enumerate();
@@ -420,7 +373,7 @@ impl<A: Address> Publish<A> {
             Origin::Application { republish: false } => {
                 placed.replicas.is_local_holder
                     && placed.replicas.local_verdict.is_none()
-                    && self.may_write_locally(placed)
+                    && placed.replicas.may_write_locally()
             }
             Origin::Due(_) => !placed.replicas.is_refused_for_date(),
         }
@@ -436,7 +389,8 @@ impl<A: Address> Publish<A> {
         // A lease is written after its holders have answered, because their verdicts determine its
         // due time. A plain local replica has no due time and may be needed for the quorum, so it
         // can be written earlier.
-        let is_urgent = (self.wait != Wait::All || !self.placement.policy.network.trusts_peers)
+        let is_urgent = (!self.placement.options.waits_for_all()
+            || !self.placement.policy.network.trusts_peers)
             && matches!(self.origin, Origin::Application { republish: false });
         let settled = records
             .filter(|(_, placed)| (is_urgent || placed.is_settled()) && self.must_write(placed));
@@ -785,9 +739,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let records = &self.placement.records;
 
         let placement = |placed: &PlacedRecord<A>| Placement {
-            stored: placed
-                .replicas
-                .outcome(republish, &self.voters, lookup, end.has_ended),
+            stored: placed.replicas.outcome(&self.voters, lookup, end.has_ended),
             needs_lookup: matches!(
                 placed.progress,
                 Progress::Unassigned | Progress::NeedsLookup
@@ -806,7 +758,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         // A blind write skips the local store if no peer has sent a verdict. Report the placements
         // anyway, so that the put of each record can decide how to continue.
         let has_skipped_store =
-            self.placement.is_blind && self.placement.policy.holder_id.is_some();
+            self.placement.options.goal.is_blind && self.placement.policy.holder_id.is_some();
         let has_result = has_skipped_store || records.is_empty() || records.iter().any(has_outcome);
         let outcome = has_result.then_some(outcome::StoredMany { placements });
         Some(Event::StoredMany(end.with(outcome)))

@@ -16,15 +16,18 @@
 //! source. A source that withholds the value thus costs the publisher one extra upload, rather than
 //! one per replica.
 
+mod progress;
+
 use alloc::vec::Vec;
 
+pub(crate) use self::progress::WriteOptions;
 use super::PlacementPolicy;
 use crate::interface::input::{Leased, UnreadValue};
 use crate::interface::outcome;
 use crate::lookup::Lookup;
 use crate::network::NetworkPolicy;
 use crate::protocol::message::{MAX_OFFER_HOLDERS, Offered, StoreEntry};
-use crate::quorum::{Goal, Poll, Quorums, Reason, Tally, Vote, Voters, decide};
+use crate::quorum::{Reason, Vote, Voters};
 use crate::record::{MAX_RECORD, ReplicaClass, Slot};
 use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
 use crate::task::NextRepublish;
@@ -139,6 +142,7 @@ pub(crate) struct Replicas<A> {
     key: Key,
     kind: Kind,
     network: NetworkPolicy,
+    pub(crate) options: WriteOptions,
     /// Whether this node stores records for others.
     is_storing: bool,
     /// Whether the record is offered before it is sent.
@@ -212,7 +216,12 @@ pub(crate) enum Next {
 impl<A: Address> Replicas<A> {
     /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before
     /// they are sent.
-    pub(crate) fn new(payload: &Payload, policy: &PlacementPolicy, offer_threshold: usize) -> Self {
+    pub(crate) fn new(
+        payload: &Payload,
+        options: WriteOptions,
+        policy: &PlacementPolicy,
+        offer_threshold: usize,
+    ) -> Self {
         let kind = payload
             .record()
             .map_or(Kind::Immutable, |record| record.kind());
@@ -221,6 +230,7 @@ impl<A: Address> Replicas<A> {
             key: payload.key(),
             kind,
             network: policy.network,
+            options,
             is_storing: policy.holder_id.is_some(),
             is_offered: !has_bytes || kind == Kind::Immutable && payload.bytes() >= offer_threshold,
             has_bytes,
@@ -304,14 +314,16 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    /// Whether a peer has sent a verdict, and has not objected to this node's clock.
+    /// Whether the local store may write the record.
     ///
-    /// A blind write without a lease is applied to the local store only once this is true.
-    /// Otherwise a put that failed during a partition would remain in the local store, and could
-    /// later overwrite an acknowledged value.
-    pub(crate) fn has_reached_peer(&self) -> bool {
+    /// A blind write without a lease waits until a peer has sent a verdict, and has not objected to this
+    /// node's clock. Otherwise a put that failed during a partition would remain in the local store, and
+    /// could later overwrite an acknowledged value.
+    pub(crate) fn may_write_locally(&self) -> bool {
         let wrong_clock = Verdict::Refused(RecordError::FromTheFuture);
-        self.verdicts().any(|(_, verdict)| verdict != wrong_clock)
+        !self.options.goal.is_blind
+            || self.options.republish
+            || self.verdicts().any(|(_, verdict)| verdict != wrong_clock)
     }
 
     /// Whether no peer has stored the record and at least one has rejected its timestamps. The
@@ -331,78 +343,17 @@ impl<A: Address> Replicas<A> {
         self.is_local_holder && self.is_stored_locally()
     }
 
-    /// Counts the verdicts. An acknowledgement of a peer counts only if `is_holder` accepts the
-    /// peer.
-    pub(crate) fn tally(
-        &self,
-        voters: &Voters,
-        lookup: Option<&Lookup<A>>,
-        has_ended: bool,
-        is_holder: impl Fn(NodeId) -> bool,
-    ) -> Tally {
-        self.poll(voters, lookup, is_holder)
-            .tally(self.kind, self.target, has_ended)
-    }
-
-    /// Whether a write can stop waiting for slow holders: a majority has acknowledged it, and at least
-    /// `quorum` nodes. With `counts_local`, assumes that the outstanding local write succeeds.
-    pub(crate) fn has_majority(
-        &self,
-        voters: &Voters,
-        lookup: &Lookup<A>,
-        quorum: Option<usize>,
-        counts_local: bool,
-    ) -> bool {
-        let mut poll = self.poll(voters, Some(lookup), |_| true);
-        if counts_local {
-            poll.local = Some(Vote::Yes);
-        }
-        let tally = poll.tally(self.kind, self.target, true);
-        decide(&tally, Goal::Majority { replicas: quorum }).is_met()
-    }
-
-    /// Whether the write would fail if it ended now.
-    pub(crate) fn misses_quorum(
-        &self,
-        voters: &Voters,
-        lookup: &Lookup<A>,
-        quorum: Option<usize>,
-    ) -> bool {
-        let tally = self.tally(voters, Some(lookup), true, |_| true);
-        tally.replica_count().check(quorum).is_err()
-    }
-
-    fn poll<'a>(
-        &self,
-        voters: &'a Voters,
-        lookup: Option<&Lookup<A>>,
-        is_holder: impl Fn(NodeId) -> bool,
-    ) -> Poll<'a> {
-        let candidates = lookup.into_iter().flat_map(Lookup::candidates);
-        let mut poll = voters.poll(self.key, candidates);
-        for (node, verdict) in self.verdicts() {
-            if !verdict.is_acknowledgement() || is_holder(node.id) {
-                poll.cast(node, verdict.into());
-            }
-        }
-
-        if self.is_storing {
-            let verdict = self.local_verdict.filter(|_| self.is_local_holder);
-            poll.local = Some(verdict.map_or(Vote::Pending, Vote::from));
-        }
-        poll
-    }
-
     /// Decides when a leased record is republished next. It is retried soon if it is outdated or if
-    /// less than a write quorum has answered. A permanent refusal counts as an answer, because a
+    /// fewer than three quarters of the holders have answered. A permanent refusal counts as an answer, because a
     /// retry would be refused too.
     pub(crate) fn next_republish(&self, policy: &PlacementPolicy) -> NextRepublish {
         let declined = self
             .verdicts()
             .filter(|(_, verdict)| verdict.declines_key())
             .count();
-        let quorums = Quorums::of_large_network(self.target);
-        let needed = quorums.write.min(self.replicas.len() - declined);
+        let needed = (3 * self.target)
+            .div_ceil(4)
+            .min(self.replicas.len() - declined);
         let lasting = self
             .verdicts()
             .filter(|(_, verdict)| !is_temporary(*verdict));
@@ -432,14 +383,13 @@ impl<A: Address> Replicas<A> {
         }
 
         let newer = Vote::No(Reason::NewerVersion);
-        let tally = self.tally(&Voters::new(policy.network, policy.k), None, true, |_| true);
+        let tally = self.tally(&Voters::new(policy.network, policy.k), None, true);
         tally.votes(newer) > tally.votes(Vote::Yes) - usize::from(self.has_local_replica())
     }
 
-    /// The result for the application, which may have asked to `republish` the record.
+    /// The result for the application.
     pub(crate) fn outcome(
         &self,
-        republish: bool,
         voters: &Voters,
         lookup: Option<&Lookup<A>>,
         has_ended: bool,
@@ -456,13 +406,11 @@ impl<A: Address> Replicas<A> {
             is_contested: false,
             local: self.has_local_replica(),
             local_refusal: self.local_refusal(),
-            leased: self.local_verdict.filter(|_| republish),
+            leased: self.local_verdict.filter(|_| self.options.republish),
             refused: refused
                 .map(|(node, verdict)| (node.clone(), verdict))
                 .collect(),
-            count: self
-                .tally(voters, lookup, has_ended, |_| true)
-                .replica_count(),
+            count: self.tally(voters, lookup, has_ended).replica_count(),
         }
     }
 
@@ -702,7 +650,7 @@ impl<A: Address> Replicas<A> {
     /// Without this rule, every id in a hostile subnet could force another upload. The rule applies
     /// only if quorums count subnets, so that no vote is lost, and only if the other subnets can
     /// meet an explicit `quorum`.
-    pub(crate) fn decline_resend(&mut self, node: &Contact<A>, quorum: Option<usize>) -> bool {
+    pub(crate) fn decline_resend(&mut self, node: &Contact<A>) -> bool {
         let could_not_fetch = |id| {
             self.is_waiting(id)
                 && self
@@ -726,7 +674,8 @@ impl<A: Address> Replicas<A> {
         let elsewhere = self.live().filter(|other| {
             other.node.subnet() != subnet && (other.verdict.is_none() || other.is_stored())
         });
-        let is_needed = elsewhere.count() + usize::from(self.is_storing) < quorum.unwrap_or(0);
+        let is_needed =
+            elsewhere.count() + usize::from(self.is_storing) < self.options.quorum.unwrap_or(0);
 
         let is_declined =
             has_bytes && !is_needed && subnets + usize::from(self.is_storing) >= MIN_VOTING_SUBNETS;

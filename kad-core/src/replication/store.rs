@@ -16,12 +16,12 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::PlacementPolicy;
-use super::replicas::{Next, Payload, Replicas, needs_lease_first};
+use super::replicas::{Next, Payload, Replicas, WriteOptions, needs_lease_first};
 use crate::interface::outcome::Stored;
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step, SybilDefence};
 use crate::protocol::message::{Request, Response, StoreEntry};
-use crate::quorum::{Decision, Goal, Voters, Wait, WriteGoal, decide};
+use crate::quorum::{Decision, Voters};
 use crate::record::{Kind, Record, Slot};
 use crate::routing::holders;
 use crate::task::{
@@ -34,10 +34,7 @@ use crate::{Address, Contact, Event, Key, NodeId, StoreReply, Verdict};
 pub(crate) struct Write {
     pub(crate) record: Record,
     pub(crate) expected: Option<u64>,
-    pub(crate) republish: bool,
-    pub(crate) goal: WriteGoal,
-    /// The caller's explicit quorum. Separate from `goal`, because [`Wait::All`] carries no number.
-    pub(crate) quorum: Option<usize>,
+    pub(crate) options: WriteOptions,
     /// [`PutOptions::client`](crate::operation::PutOptions::client).
     pub(crate) client: Option<Source>,
 }
@@ -58,10 +55,6 @@ pub(crate) struct StoreTask<A> {
     replicas: Replicas<A>,
     /// Nodes that get the record without a lookup.
     recipients: Vec<Contact<A>>,
-    /// When the application gets its result.
-    goal: WriteGoal,
-    /// [`Write::quorum`].
-    quorum: Option<usize>,
     /// [`Write::client`].
     client: Option<Source>,
     /// Whether the write returned before reaching its quorum because holders reported a newer
@@ -78,8 +71,8 @@ pub(crate) struct StoreTask<A> {
 /// Why a record is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoreReason {
-    /// The application publishes it; `republish` makes it a lease.
-    Publish { republish: bool },
+    /// The application publishes it.
+    Publish,
     /// The node republishes its leased record, and stores when it is due next.
     Republish,
     /// Read repair: holders of an older version get the newest.
@@ -97,7 +90,12 @@ impl<A: Address> StoreTask<A> {
         let offer_threshold = expected.map_or(policy.offer_threshold, |_| usize::MAX);
         let wanted = policy.replicas(record.replicas());
         Self {
-            replicas: Replicas::new(&Payload::Record(record.clone()), policy, offer_threshold),
+            replicas: Replicas::new(
+                &Payload::Record(record.clone()),
+                WriteOptions::to_all(false),
+                policy,
+                offer_threshold,
+            ),
             defence: SybilDefence::new(record.key(), wanted, policy.network_size),
             record,
             expected,
@@ -107,8 +105,6 @@ impl<A: Address> StoreTask<A> {
             policy: *policy,
             wanted,
             recipients: Vec::new(),
-            goal: WriteGoal::new(Wait::All),
-            quorum: None,
             client: None,
             is_contested: false,
             voters: Voters::new(policy.network, policy.k),
@@ -119,10 +115,8 @@ impl<A: Address> StoreTask<A> {
 
     /// A write for the application.
     pub(crate) fn for_application(write: Write, voters: Voters, policy: &PlacementPolicy) -> Self {
-        let reason = StoreReason::Publish {
-            republish: write.republish,
-        };
-        let mut task = Self::new(write.record, write.expected, reason, policy);
+        let mut task = Self::new(write.record, write.expected, StoreReason::Publish, policy);
+        task.replicas.options = write.options;
         if let Some(named) = &voters.named
             && task.record.kind() != Kind::Immutable
         {
@@ -133,8 +127,6 @@ impl<A: Address> StoreTask<A> {
             task.wanted = task.wanted.max(holders.len());
         }
         Self {
-            goal: write.goal,
-            quorum: write.quorum,
             client: write.client,
             voters,
             ..task
@@ -173,7 +165,11 @@ impl<A: Address> StoreTask<A> {
     }
 
     const fn takes_lease(&self) -> bool {
-        matches!(self.reason, StoreReason::Publish { republish: true })
+        self.replicas.options.republish
+    }
+
+    const fn is_blind(&self) -> bool {
+        self.replicas.options.goal.is_blind
     }
 
     /// Whether the record is sent only once the local store has leased it.
@@ -195,7 +191,7 @@ impl<A: Address> StoreTask<A> {
     /// a newer version. While a Sybil cluster is suspected, the application has to wait until the
     /// whole result radius is covered.
     pub(crate) fn is_decided(&mut self, lookup: &Lookup<A>) -> bool {
-        if self.goal.wait == Wait::All {
+        if self.replicas.options.waits_for_all() {
             return false;
         }
 
@@ -215,10 +211,7 @@ impl<A: Address> StoreTask<A> {
             Kind::Immutable | Kind::Provider => lookup.is_among_closest_in_time(id),
             Kind::Signed | Kind::KeyValue | Kind::Application(_) => lookup.is_among_closest(id),
         };
-        let tally = self
-            .replicas
-            .tally(&self.voters, Some(lookup), false, is_holder);
-        let decision = decide(&tally, Goal::Return(self.goal));
+        let decision = self.replicas.decide(&self.voters, lookup, is_holder);
         self.is_contested = decision == Decision::Contested;
         self.is_contested || decision.is_met()
     }
@@ -240,7 +233,7 @@ impl<A: Address> StoreTask<A> {
         let is_refused = self.local == LocalOp::Done && !self.is_stored_locally();
         let counts_local = !is_counted && !is_refused && self.is_holder(lookup);
         self.replicas
-            .has_majority(&self.voters, lookup, self.quorum, counts_local)
+            .has_majority(&self.voters, lookup, counts_local)
     }
 
     #[cfg(feature = "tracing")]
@@ -250,10 +243,7 @@ impl<A: Address> StoreTask<A> {
 
     #[cfg(feature = "tracing")]
     pub(crate) fn summarize(&self, lookup: &Lookup<A>, has_ended: bool) -> crate::quorum::Summary {
-        let tally = self
-            .replicas
-            .tally(&self.voters, Some(lookup), has_ended, |_| true);
-        tally.summarize_write(self.quorum)
+        self.replicas.summarize(&self.voters, lookup, has_ended)
     }
 
     fn suspects_cluster(&self, lookup: &Lookup<A>) -> bool {
@@ -276,7 +266,10 @@ impl<A: Address> StoreTask<A> {
             && !self.policy.network.trusts_peers
             && lookup.waits_only_for_late_peers();
         let is_near = lookup.has_converged() || lookup.waits_only_for_late_peers();
-        if self.goal.wait == Wait::All && !uploads || !is_near || self.suspects_cluster(lookup) {
+        if self.replicas.options.waits_for_all() && !uploads
+            || !is_near
+            || self.suspects_cluster(lookup)
+        {
             return None;
         }
 
@@ -291,11 +284,9 @@ impl<A: Address> StoreTask<A> {
         }
     }
 
-    /// Whether the local write can start. A blind write without a lease first waits for a peer's
-    /// verdict, so that a failed put on a disconnected node leaves nothing in the local store.
+    /// Whether the local write can start.
     fn may_write_locally(&self) -> bool {
-        let waits_for_peer = self.goal.is_blind && !self.takes_lease();
-        self.local == LocalOp::NotStarted && (!waits_for_peer || self.replicas.has_reached_peer())
+        self.local == LocalOp::NotStarted && self.replicas.may_write_locally()
     }
 
     /// Whether the local replica is written before the closest nodes have answered.
@@ -307,8 +298,8 @@ impl<A: Address> StoreTask<A> {
 
         match self.reason {
             // The query may end early, and the lease must exist by then.
-            StoreReason::Publish { republish: true } => true,
-            StoreReason::Publish { republish: false } => {
+            StoreReason::Publish if self.takes_lease() => true,
+            StoreReason::Publish => {
                 self.replicas.len() > 0
                     && !self.defence.is_probing()
                     && self.is_likely_holder(lookup)
@@ -386,7 +377,7 @@ impl<A: Address> StoreTask<A> {
 
         // A blind write stands in for a read, so like a read it tries all known nodes before
         // failing.
-        if self.goal.is_blind && !self.has_all_seeds && self.lacks_answers(lookup) {
+        if self.is_blind() && !self.has_all_seeds && self.lacks_answers(lookup) {
             self.has_all_seeds = true;
             return QueryAction::AddKnownNodes;
         }
@@ -413,15 +404,12 @@ impl<A: Address> StoreTask<A> {
 
     /// Whether the write would fail if it ended now.
     pub(crate) fn misses_quorum(&self, lookup: &Lookup<A>) -> bool {
-        self.replicas
-            .misses_quorum(&self.voters, lookup, self.quorum)
+        self.replicas.misses_quorum(&self.voters, lookup)
     }
 
     /// Whether the write has no majority, and some nodes have not answered.
     fn lacks_answers(&self, lookup: &Lookup<A>) -> bool {
-        let tally = self
-            .replicas
-            .tally(&self.voters, Some(lookup), true, |_| true);
+        let tally = self.replicas.tally(&self.voters, Some(lookup), true);
         tally.replica_count().is_partitioned()
     }
 
@@ -442,7 +430,7 @@ impl<A: Address> StoreTask<A> {
 
     /// The record, to be stored only if the holder has no later version than `expected`.
     fn entry(&self, expected: Option<u64>) -> StoreEntry {
-        if self.goal.is_blind {
+        if self.is_blind() {
             StoreEntry::blind(self.record.clone())
         } else {
             StoreEntry::new(self.record.clone(), expected)
@@ -586,7 +574,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
                 self.replicas.set_verified(from);
 
                 let is_final = self.replicas.on_verdict(from.id, verdict)
-                    || self.replicas.decline_resend(from, self.quorum);
+                    || self.replicas.decline_resend(from);
                 let is_excluded = is_final && verdict.needs_other_holder();
                 Ok(LookupUpdate {
                     closer,
@@ -643,13 +631,11 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let has_outcome = self.replicas.has_outcome()
-            || self.goal.is_blind && self.policy.holder_id.is_some()
+            || self.is_blind() && self.policy.holder_id.is_some()
             || self.leases_first() && !self.is_stored_locally();
         let outcome = has_outcome.then(|| Stored {
             is_contested: self.is_contested,
-            ..self
-                .replicas
-                .outcome(self.takes_lease(), &self.voters, lookup, end.has_ended)
+            ..self.replicas.outcome(&self.voters, lookup, end.has_ended)
         });
         Some(Event::Stored(end.with(outcome)))
     }

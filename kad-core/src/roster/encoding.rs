@@ -66,7 +66,8 @@ encode_fields!(Saved: machine, generation, roster, acceptor, seen);
 encode_fields!(Request: sender, stamp, roster, question);
 encode_fields!(Response: sender, stamp, roster, answer);
 encode_fields!(
-    Report: role, is_confirmed, cannot_copy, is_pristine, wants_contacts, wait, clock, founding, classes
+    Report: role, is_confirmed, cannot_copy, is_pristine, wants_contacts, wait, clock, latest_drop, applied_drop,
+    founding, classes
 );
 
 impl Encoded for Roster {

@@ -331,12 +331,12 @@ impl Participant {
     }
 
     /// What the votes of this machine say about it; `None` without a roster.
-    #[must_use]
-    pub fn responder(&self) -> Option<Responder> {
+    fn responder(&self) -> Option<Responder> {
         Some(Responder {
             stamp: self.roster()?.voter_stamp(),
             incarnation: self.machine().incarnation,
             is_confirmed: self.is_confirmed(),
+            applied_drop: UnixTime::default(),
         })
     }
 

@@ -107,8 +107,8 @@ impl Planner<'_> {
 
     /// A learner that has left or is given up. It is admitted again if it returns.
     ///
-    /// A former voter stays listed while the roster has space. It still has its records, so no
-    /// tombstone may be dropped in its absence.
+    /// A former voter stays listed while the roster has space. It may have the only replicas of
+    /// chunks.
     fn former_learner(&self) -> Option<Machine> {
         let is_full = self.roster.machines().count() >= MAX_MACHINES;
         let mut learners = self

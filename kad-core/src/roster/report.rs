@@ -23,6 +23,10 @@ pub struct Report {
     pub wait: Duration,
     /// Its wall clock.
     pub clock: UnixTime,
+    /// The latest drop of tombstones that it knows of; 0 if there is none.
+    pub latest_drop: UnixTime,
+    /// The latest drop that its saved store has applied.
+    pub applied_drop: UnixTime,
     /// Which first roster it would accept.
     pub founding: Founding,
     /// Its [optional classes](crate::Config::optional_classes) of record.

@@ -403,6 +403,11 @@ impl<A: Address> RoutingTable<A> {
         }
     }
 
+    /// Changes the limits for the contacts that enter from now on.
+    pub(crate) const fn set_subnet_limits(&mut self, limits: SubnetLimits) {
+        self.config.subnets = limits;
+    }
+
     /// Whether the limits of its subnets allow a contact in this bucket.
     fn is_within_subnet_limits(&self, index: u32, contact: &Contact<A>) -> bool {
         let Some(subnets) = contact.address.subnets() else {

@@ -38,13 +38,21 @@ pub struct Header {
 /// # Errors
 /// If the frame is too large, truncated or of another version.
 pub fn open(frame: &Bytes) -> Result<(Header, BodyReader<'_>), DecodeError> {
+    open_up_to(frame, VERSION)
+}
+
+/// Like [`open`], for a frame of any version up to `newest`.
+pub(super) fn open_up_to(
+    frame: &Bytes,
+    newest: u8,
+) -> Result<(Header, BodyReader<'_>), DecodeError> {
     if frame.len() > MAX_FRAME {
         return Err(DecodeError::TooLarge);
     }
     let Some((&[version, kind, flags], body)) = frame.split_first_chunk::<HEADER_BYTES>() else {
         return Err(DecodeError::Truncated);
     };
-    if version != VERSION {
+    if !(VERSION..=newest).contains(&version) {
         return Err(DecodeError::UnknownVersion(version));
     }
     if flags & FLAGS_MUST_UNDERSTAND != 0 {
@@ -170,8 +178,12 @@ impl BodyWriter {
     /// Starts a frame of this kind with capacity for a body of `size_hint` bytes.
     #[must_use]
     pub fn new(kind: u8, flags: u8, size_hint: usize) -> Self {
+        Self::in_version(VERSION, kind, flags, size_hint)
+    }
+
+    pub(super) fn in_version(version: u8, kind: u8, flags: u8, size_hint: usize) -> Self {
         let mut frame = Vec::with_capacity((HEADER_BYTES + size_hint + 1).min(MAX_FRAME));
-        frame.extend([VERSION, kind, flags]);
+        frame.extend([version, kind, flags]);
         Self(EncoderImpl::new(Frame(frame), CONFIG))
     }
 

@@ -251,6 +251,7 @@ pub(super) fn read<A: EncodeAddress>(
                 version,
                 // Placeholders: the real values of these two fields come from the header flags.
                 network_kind: NetworkKind::Open,
+                is_kind_guessed: false,
                 stores: true,
             })
         }

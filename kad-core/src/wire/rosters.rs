@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{DecodeError, EncodeError};
+use crate::UnixTime;
 use crate::protocol::{DeploymentId, MAX_ROSTER_BYTES, Responder, RosterVersion, Stamp};
 
 /// Writes a message about the roster, which `roster/encoding.rs` has encoded.
@@ -35,6 +36,7 @@ pub(super) fn write_responder(responder: Responder) -> Result<Vec<u8>, EncodeErr
         version.changes,
         responder.incarnation,
         responder.is_confirmed,
+        responder.applied_drop.as_secs(),
     ))?;
     Ok(part.into_part())
 }
@@ -53,6 +55,7 @@ pub(super) fn read_responder(payload: &[u8]) -> Result<Responder, DecodeError> {
         stamp,
         incarnation: part.value()?,
         is_confirmed: part.value()?,
+        applied_drop: UnixTime::from_secs(part.value()?),
     })
 }
 

@@ -400,6 +400,7 @@ impl Choices<'_> {
             observed: 3,
             version: None,
             network_kind: kad_core::NetworkKind::Open,
+            is_kind_guessed: false,
             stores: true,
         }
     }
@@ -551,6 +552,11 @@ impl Choices<'_> {
                 is_durable: self.below(2) == 0,
             },
             StoreReply::RosterSaved => StoreReply::RosterSaved,
+            StoreReply::Pairs { .. } => StoreReply::Pairs {
+                pairs: Vec::from_iter(self.records().iter().map(|record| (record.slot(), record.mark()))),
+                next: None,
+            },
+            StoreReply::SetAside(_) => StoreReply::SetAside(1),
             StoreReply::Failed => StoreReply::Failed,
         })
     }

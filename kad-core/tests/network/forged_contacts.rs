@@ -124,6 +124,7 @@ impl World {
                 observed: to.address.clone(),
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                is_kind_guessed: false,
                 stores: true,
             },
         };

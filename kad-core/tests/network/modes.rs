@@ -320,6 +320,7 @@ impl SingleNode {
             observed,
             version: None,
             network_kind: kad_core::NetworkKind::Open,
+            is_kind_guessed: false,
             stores: true,
         };
         self.feed(Input::Response {

@@ -203,6 +203,7 @@ fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
             observed,
             version: None,
             network_kind: kad_core::NetworkKind::Open,
+            is_kind_guessed: false,
             stores: true,
         },
     ];

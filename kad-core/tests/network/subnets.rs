@@ -71,6 +71,7 @@ impl Node {
                 observed,
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                is_kind_guessed: false,
                 stores: true,
             },
         );

@@ -132,6 +132,7 @@ async fn handshake(
         .map_err(timed_out)?
         .map_err(|error| QuicError::from_dial(&error))?;
     let error = match tls::peer_id(&connection) {
+        _ if tls::is_earlier_release(&connection) => state.on_earlier_release(from),
         Some(peer) if peer != state.local => {
             let left = limit.saturating_sub(started.elapsed());
             let admitting = admission::admit(state, &connection, state.peer_address(peer, from));

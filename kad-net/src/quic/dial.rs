@@ -264,6 +264,7 @@ pub(crate) async fn handshake(
         return Err(QuicError::OtherNetwork);
     };
     let error = match expected {
+        _ if tls::is_earlier_release(&connection) => state.on_earlier_release(socket),
         // The peer has this node's key. It is either this node or a second process using the key.
         _ if found == state.local => {
             state.duplicates.check(&connection);
@@ -289,7 +290,7 @@ const fn specificity(error: &QuicError) -> u8 {
     match error {
         QuicError::Busy => 4,
         QuicError::WrongIdentity { .. } => 3,
-        QuicError::OtherNetwork | QuicError::Admission(_) => 2,
+        QuicError::OtherNetwork | QuicError::EarlierRelease | QuicError::Admission(_) => 2,
         QuicError::NoSocket => 0,
         _ => 1,
     }

@@ -27,6 +27,11 @@ pub enum QuicError {
     /// This transport is closed.
     #[error("the transport is closed")]
     Closed,
+    /// The node there runs release 0.6.
+    #[error(
+        "the node at this address runs release 0.6, which cannot share a network with this release"
+    )]
+    EarlierRelease,
     /// The request is larger than a frame; nothing was sent.
     #[error("the request has {size} bytes, more than {MAX_FRAME}")]
     FrameTooLarge {
@@ -86,7 +91,9 @@ impl TransportError for QuicError {
             | Self::NoSocket
             | Self::SelfDial
             | Self::PoolFull => Failure::Local,
-            Self::Lost { .. } | Self::Unreachable { .. } => Failure::Unreachable,
+            Self::EarlierRelease | Self::Lost { .. } | Self::Unreachable { .. } => {
+                Failure::Unreachable
+            }
             Self::OtherNetwork | Self::WrongIdentity { .. } => Failure::WrongIdentity,
             Self::AnswerTooLarge | Self::Refused { .. } => Failure::Malformed,
         }

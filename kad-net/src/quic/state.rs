@@ -23,7 +23,7 @@ use super::dials::Dials;
 use super::dual_stack::AddressBook;
 use super::duplicate::Duplicates;
 use super::endpoint::Setup;
-use super::error::code;
+use super::error::{QuicError, code};
 use super::extension::Extension;
 use super::frame::FrameSender;
 use super::gauge::{Gauge, GaugeGuard};
@@ -70,6 +70,8 @@ pub(crate) struct TransportState {
     pub(crate) tasks: TaskTracker,
     pub(crate) duplicates: Arc<Duplicates>,
     pub(super) dials: Dials,
+    /// The warning of a peer that runs release 0.6.
+    pub(super) earlier_release: std::sync::Once,
     /// Empty once the transport is closed.
     pub(super) endpoints: Mutex<Vec<Endpoint>>,
     /// `None` once the transport is closed.
@@ -112,6 +114,18 @@ impl TransportState {
         let mut existing = self.extension.connections_to(&peer);
         existing.extend(self.pool.get(&peer).map(|pooled| pooled.connection.clone()));
         self.duplicates.admit(connection, peer, existing).await
+    }
+
+    /// Warns of the first peer that runs release 0.6, and returns the error of its connection.
+    pub(super) fn on_earlier_release(&self, remote: SocketAddr) -> QuicError {
+        self.earlier_release.call_once(|| {
+            tracing::warn!(
+                address = %canonical(remote),
+                "a peer runs release 0.6, which cannot share a network with this release; stop all \
+                 nodes, replace the program on each, and start them again"
+            );
+        });
+        QuicError::EarlierRelease
     }
 
     /// The peer of a connection with this remote address, as the gate sees it.

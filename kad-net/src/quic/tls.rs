@@ -26,14 +26,14 @@ use rustls::{
 /// an observer.
 pub(crate) const SERVER_NAME: &str = "nkad";
 
-/// The versions of the protocol, newest first. A server chooses the first version that the client
-/// offers too. The list must contain the newest version of the previous release.
-const VERSIONS: &[u32] = &[17];
+/// Prefixes of the ALPN protocol names of DHT and application connections. The network follows. The
+/// number changes only with a release that cannot share a network with its predecessor, as frames
+/// negotiate their own version.
+const DHT_PREFIX: &str = "nkad/18/";
+const APPLICATION_PREFIX: &str = "nkad-app/18/";
 
-/// Prefixes of the ALPN protocol names of DHT and application connections. The version and the
-/// network follow.
-const DHT_PREFIX: &str = "nkad/";
-const APPLICATION_PREFIX: &str = "nkad-app/";
+/// The prefix of release 0.6. A handshake with it is completed only to learn the cause of the refusal.
+const EARLIER_PREFIX: &str = "nkad/17/";
 
 /// The TLS configurations of a node: as client of DHT requests and of applications, and as server
 /// of both.
@@ -57,10 +57,9 @@ impl Tls {
         let provider = Arc::new(provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(Ed25519Only { algorithms });
-        let [requests, applications] = [DHT_PREFIX, APPLICATION_PREFIX].map(|prefix| {
-            let name = |version| format!("{prefix}{version}/{network}").into_bytes();
-            Vec::from_iter(VERSIONS.iter().map(name))
-        });
+        let name = |prefix| format!("{prefix}{network}").into_bytes();
+        let requests = vec![name(DHT_PREFIX), name(EARLIER_PREFIX)];
+        let applications = vec![name(APPLICATION_PREFIX)];
 
         let mut client = rustls::ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -115,8 +114,17 @@ fn handshake_data(connection: &quinn::Connection) -> Option<Box<HandshakeData>> 
 
 /// Whether a connection is a path or an application connection; otherwise it is for DHT requests.
 pub(crate) fn is_peer_protocol(connection: &quinn::Connection) -> bool {
+    has_protocol(connection, APPLICATION_PREFIX)
+}
+
+/// Whether the peer runs release 0.6.
+pub(crate) fn is_earlier_release(connection: &quinn::Connection) -> bool {
+    has_protocol(connection, EARLIER_PREFIX)
+}
+
+fn has_protocol(connection: &quinn::Connection, prefix: &str) -> bool {
     let protocol = handshake_data(connection).and_then(|data| data.protocol);
-    protocol.is_some_and(|protocol| protocol.starts_with(APPLICATION_PREFIX.as_bytes()))
+    protocol.is_some_and(|protocol| protocol.starts_with(prefix.as_bytes()))
 }
 
 /// The Ed25519 key of a certificate.

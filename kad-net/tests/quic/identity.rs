@@ -74,7 +74,7 @@ async fn a_node_of_another_network_is_refused_with_that_reason() {
 #[tokio::test]
 async fn a_client_without_a_certificate_is_refused() {
     let a = node(1);
-    let plain = Plain::new(None, &format!("nkad/17/{}", network()));
+    let plain = Plain::new(None, &format!("nkad/18/{}", network()));
     // In TLS 1.3 the client is done first, and is refused a moment later.
     if let Ok(connection) = plain.try_connect(&a).await {
         let reason = soon(connection.closed()).await;
@@ -90,7 +90,7 @@ async fn a_client_without_a_certificate_is_refused() {
 #[tokio::test]
 async fn a_client_with_the_certificate_of_another_key_is_refused() {
     let a = node(1);
-    let alpn = format!("nkad/17/{}", network());
+    let alpn = format!("nkad/18/{}", network());
     for (signer, accepted) in [(3, 0), (2, 1)] {
         let mut plain = Plain::new(None, &alpn);
         let credentials = credentials(&key(2), &key(signer));
@@ -110,13 +110,17 @@ pub(super) fn plain_server(signer: u8) -> quinn::Endpoint {
 
 /// A QUIC server with any credentials.
 pub(super) fn server_with(credentials: Arc<SingleCertAndKey>) -> quinn::Endpoint {
+    server_of_release(credentials, "nkad/18")
+}
+
+fn server_of_release(credentials: Arc<SingleCertAndKey>, protocol: &str) -> quinn::Endpoint {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .with_no_client_auth()
         .with_cert_resolver(credentials);
-    tls.alpn_protocols = vec![format!("nkad/17/{}", network()).into_bytes()];
+    tls.alpn_protocols = vec![format!("{protocol}/{}", network()).into_bytes()];
     let tls = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
     let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
 
@@ -249,4 +253,19 @@ fn binding_outside_of_a_runtime_is_an_error() {
         QuicTransport::bind(config(1)),
         Err(BindError::NoRuntime)
     ));
+}
+
+#[tokio::test]
+async fn a_node_of_release_0_6_is_named_and_refused_in_both_directions() {
+    let a = node(1);
+    let server = server_of_release(credentials(&key(2), &key(2)), "nkad/17");
+    let address = server.local_addr().unwrap().into();
+    let accept = async { server.accept().await.unwrap().await };
+    let (found, _connection) = soon(async { tokio::join!(a.identify(&address), accept) }).await;
+    assert_eq!(found.unwrap_err(), QuicError::EarlierRelease);
+
+    let client = Plain::new(Some(&key(2)), &format!("nkad/17/{}", network()));
+    let _connection = client.try_connect(&a).await;
+    wait_until("it is refused", || a.stats().refused == 1).await;
+    assert_eq!((a.stats().accepted, a.stats().connections), (0, 0));
 }

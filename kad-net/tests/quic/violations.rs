@@ -28,7 +28,7 @@ fn connect(id: u8, protocol: &[u8]) -> Vec<u8> {
 }
 
 fn member(n: u8) -> Plain {
-    Plain::new(Some(&key(n)), &format!("nkad-app/17/{}", network()))
+    Plain::new(Some(&key(n)), &format!("nkad-app/18/{}", network()))
 }
 
 async fn open_with(connection: &quinn::Connection, bytes: &[u8]) -> (SendStream, RecvStream) {

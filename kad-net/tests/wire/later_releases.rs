@@ -4,13 +4,14 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use kad_core::protocol::{Coverage, FindValue, Request, Response, Want};
+use kad_core::protocol::{Coverage, FindValue, Rejection, Request, Response, Want};
+use kad_core::wire::VERSION;
 use kad_core::{Contact, Key, Kind, NodeId};
-use kad_net::wire::Scope;
 use kad_net::wire::announcement::split_address;
 use kad_net::wire::nat::{NatRefusal, NatRequest, NatResponse};
 use kad_net::wire::peer_record::PeerRecord;
 use kad_net::wire::watch::{Filter, Watch};
+use kad_net::wire::{Codec, Scope};
 
 use super::messages::{NOW, codec};
 
@@ -158,4 +159,39 @@ fn a_software_version_is_ignored_unless_it_is_short_and_printable() {
             matches!(pong, Ok(Response::Pong { version, .. }) if version.as_deref() == is_valid.then_some(sent))
         );
     }
+}
+
+#[test]
+fn two_releases_use_the_newest_version_that_both_speak() {
+    let busy = Response::<SocketAddr>::Rejected(Rejection::Busy);
+    let release = |newest| codec().with_newest_version(newest);
+
+    // Returns the version of the next request.
+    let exchange = |client: &Codec, server: &Codec, version| {
+        let encoder = client.clone().in_version(version);
+        let frame = encoder.encode_request(NOW, false, &Request::Ping).unwrap();
+        assert_eq!(Codec::version_of(&frame), version);
+        let encoder = server.clone().in_version(version);
+        let response = match server.decode_request(NOW, frame) {
+            Ok(_) => busy.clone(),
+            Err(error) => Response::Rejected(error.rejection()),
+        };
+
+        let frame = encoder.encode_response(NOW, &response).unwrap();
+        let decoded = client.decode_response(NOW, frame.clone(), &Request::Ping);
+        (decoded.unwrap() == busy, client.offered_version(&frame))
+    };
+
+    for (client, server) in [(1, 1), (1, 2), (2, 1), (2, 2), (3, 2), (3, 3)] {
+        let mut version = VERSION;
+        for _ in 0..3 {
+            let is_understood;
+            (is_understood, version) = exchange(&release(client), &release(server), version);
+            assert!(is_understood);
+        }
+        assert_eq!(version, client.min(server));
+    }
+
+    // The server has returned to the earlier release.
+    assert_eq!(exchange(&release(2), &release(1), 2), (false, 1));
 }

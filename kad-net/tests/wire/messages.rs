@@ -398,6 +398,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
                     observed,
                     version,
                     network_kind,
+                    is_kind_guessed: unix.as_secs().is_multiple_of(2),
                     stores: true,
                 },
             )

@@ -232,8 +232,9 @@ proptest! {
     fn answers_have_the_same_bytes((_, response) in exchange(Family::V4)) {
         let frame = codec().encode_response(NOW, &response).unwrap();
         match &response {
-            Response::Pong { unix, observed, version, .. } => {
-                let extensions = version.iter().map(|version| (3, version.as_bytes().to_vec())).collect();
+            Response::Pong { unix, observed, version, is_kind_guessed, .. } => {
+                let version = version.iter().map(|version| (3, version.as_bytes().to_vec()));
+                let extensions = version.chain(is_kind_guessed.then(|| (5, Vec::new()))).collect();
                 let observed = observed.0.iter().map(v4).collect();
                 oracle!(&frame, (u64, Vec<V4>, Extensions), (unix.as_secs(), observed, extensions));
             }

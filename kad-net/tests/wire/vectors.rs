@@ -332,6 +332,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         observed: contact(1, &[socket]).address,
         version: version.map(Into::into),
         network_kind: kad_core::NetworkKind::Open,
+        is_kind_guessed: false,
         stores: true,
     };
     let values = |found, next, closer| Response::Values {

@@ -1,5 +1,6 @@
 //! Configures, assembles and stops a node.
 
+mod adoption;
 mod applications;
 mod assemble;
 mod bootstrap;
@@ -78,6 +79,8 @@ pub struct Builder {
     network_kind: Option<NetworkKind>,
     /// Whether `network_kind` is a setting, and neither recorded nor derived from addresses.
     is_kind_declared: bool,
+    /// Whether the node has bootstrap nodes, and has never met its network.
+    is_newcomer: bool,
     /// At the start of the node, it is removed unless the node is standalone.
     standalone_key: Option<Keypair>,
     parameters: Parameters,
@@ -134,6 +137,7 @@ impl Default for Builder {
             local_authority: None,
             network_kind: None,
             is_kind_declared: false,
+            is_newcomer: false,
             standalone_key: None,
             parameters: Parameters::default(),
             chunk_replicas: None,
@@ -214,8 +218,11 @@ impl Builder {
     /// [`NetworkKind::Private`] if you set a network name, a bootstrap node or a listening address,
     /// and all the addresses are private. A wildcard address stands for the machine's own
     /// addresses. In all other cases, and with [`spawn_with`](Self::spawn_with), the default is
-    /// [`NetworkKind::Open`], but a node that never stores records for others adopts the kind of
-    /// the first bootstrap node that answers.
+    /// [`NetworkKind::Open`].
+    ///
+    /// That default is only a guess of a node that joins: it adopts the kind of its bootstrap nodes. A
+    /// node that stores records adopts a trusted kind only from a private address, and with `spawn_with`
+    /// it adopts none. A joiner with another kind fails with [`QueryError::OtherNetworkKind`](crate::QueryError).
     #[must_use]
     pub fn network_kind(mut self, kind: NetworkKind) -> Self {
         self.network_kind = Some(kind);

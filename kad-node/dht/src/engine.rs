@@ -14,4 +14,5 @@ pub(crate) mod pairs;
 pub(super) mod postponed;
 mod refusals;
 pub(super) mod rpc;
+pub(crate) mod versions;
 pub(crate) mod watchers;

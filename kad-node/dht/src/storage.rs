@@ -295,6 +295,16 @@ impl Storage {
         ))
     }
 
+    /// Turns the quotas of subnets on or off, and waits until the store applies that.
+    pub(crate) async fn set_quotas(&self, has_quotas: bool) -> Result<(), NodeError> {
+        self.waiting_bytes.set_quotas(has_quotas);
+        self.shrink(move |store| {
+            store.set_quotas(has_quotas);
+            Ok(())
+        })
+        .await
+    }
+
     /// Replaces a row if it differs, without waiting for the result.
     pub(super) fn save_row(&self, key: String, value: Vec<u8>) {
         let update = |meta: &mut Meta<'_>| {

@@ -171,6 +171,9 @@ impl From<NodeError> for Problem {
             NodeError::Query(QueryError::NoRoster) => problem(Code::NoPeers).with_hint(
                 "'kad-node status' says what the node waits for; all nodes need the same --network-kind",
             ),
+            NodeError::Query(QueryError::OtherNetworkKind { .. }) => {
+                problem(Code::NoPeers).with_hint(OTHER_KIND_REMEDY)
+            }
             NodeError::Query(QueryError::TooMany | QueryError::StillJoining)
             | NodeError::NotLeased
             | NodeError::Undecided
@@ -312,6 +315,10 @@ pub(super) fn join_remedy(error: &JoinError) -> &'static str {
             lookup: Some(QueryError::NotAdmitted),
             ..
         } => REFUSED_REMEDY,
+        JoinError::Unreachable {
+            lookup: Some(QueryError::OtherNetworkKind { .. }),
+            ..
+        } => OTHER_KIND_REMEDY,
         JoinError::Unreachable { .. } => error
             .main_cause()
             .map_or(SILENCE_REMEDY, |cause| peer_remedy(&cause.kind)),
@@ -327,6 +334,8 @@ pub(super) fn join_remedy(error: &JoinError) -> &'static str {
         _ => "'kad-node status' says what to do",
     }
 }
+
+const OTHER_KIND_REMEDY: &str = "give the kind of the network with --network-kind";
 
 const SILENCE_REMEDY: &str =
     "check that the bootstrap nodes are running, and that no firewall blocks UDP";
@@ -350,6 +359,9 @@ fn peer_remedy(kind: &PeerErrorKind) -> &'static str {
                 (Some(QuicError::OtherNetwork), _) => {
                     "give its --network and parameters; a network of members admits only nodes that \
                  run with --join FILE"
+                }
+                (Some(QuicError::EarlierRelease), _) => {
+                    "stop all nodes of the network, replace the program on each, and start them again"
                 }
                 (Some(QuicError::NoSocket), _) => {
                     "give an address in a family for which this node has a socket and a route"
@@ -581,6 +593,7 @@ const fn remedy(reason: Reason) -> &'static str {
         Reason::CannotVote => {
             "try again; if this lasts, 'kad-node status' on these nodes says what they wait for"
         }
+        Reason::Joining => "try again in a minute, and check that the older nodes are running",
         Reason::PeersLost => "check this machine's connection, and that its peers are running",
         Reason::NotJoined => "check that the bootstrap nodes are running",
         Reason::NotAdmitted => {

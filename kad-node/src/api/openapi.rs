@@ -193,9 +193,9 @@ fn operations() -> Vec<Operation> {
             .json::<Leases>(200),
         op("delete /v1/damaged", "dropDamaged", "Give up the damaged records of this node that no other node can restore")
             .json::<DroppedDamaged>(200),
-        op("get /v1/set-aside", "exportSetAside", "Export the records that a change of network has set aside, as JSON Lines of SetAsideLine")
+        op("get /v1/set-aside", "exportSetAside", "Export the records that the node has set aside, as JSON Lines of SetAsideLine")
             .content(200, "application/x-ndjson", binary()),
-        op("delete /v1/set-aside", "deleteSetAside", "Delete the records that a change of network has set aside")
+        op("delete /v1/set-aside", "deleteSetAside", "Delete the records that the node has set aside")
             .json::<DeletedSetAside>(200),
 
         op("get /v1/services", "listServices", "List the services of this node and of all members").json::<Services>(200),

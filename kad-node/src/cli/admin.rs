@@ -53,7 +53,7 @@ are up. Their leases end, and an older version of such a record may return.")]
     /// List the records that a running node republishes, or stop republishing a record
     #[command(subcommand)]
     Lease(lease::Command),
-    /// Export or delete the records that a change of network has set aside
+    /// Export or delete the records that the node has set aside
     #[command(subcommand)]
     SetAside(set_aside::Command),
     /// Hand all records of a running node over to the other nodes, and stop it for good

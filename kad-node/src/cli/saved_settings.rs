@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::AppNode;
 use crate::api::MEMBER_FILE;
 use crate::api::types::Code;
+use crate::cli::config::Settings;
 use crate::cli::config::keys::{Keys, is_part_of};
-use crate::cli::config::{KindSetting, Settings};
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
 use crate::cli::hints;
@@ -62,8 +62,6 @@ struct State {
     /// The public key of the authority, if the node is a member.
     authority: Option<String>,
     standalone: bool,
-    /// The kind in effect, whether it was given or not.
-    network_kind: KindSetting,
     /// The keys of the latest config file.
     configured: Vec<String>,
 }
@@ -146,7 +144,6 @@ impl SavedSettings {
         let state = State {
             authority: membership.map(|file| file.authority().to_string()),
             standalone: node.diagnostics().is_standalone(),
-            network_kind: node.diagnostics().network_kind().into(),
             configured,
         };
         let write = || {
@@ -255,7 +252,7 @@ impl SavedSettings {
         settings.network = saved.network;
         settings.parameters = saved.parameters;
         settings.parity = settings.parity.or(saved.parity);
-        settings.network_kind = Some(self.state.network_kind);
+        settings.network_kind = saved.network_kind;
         settings.allow_private_addresses |= saved.allow_private_addresses;
         if self.state.standalone {
             settings.standalone_key = read_standalone_key(data)?;

@@ -68,6 +68,7 @@ fn full(rng: &mut Rng) -> Kademlia<u32> {
                     observed: 0,
                     version: None,
                     network_kind: kad_core::NetworkKind::Open,
+                    is_kind_guessed: false,
                     stores: true,
                 };
                 machine.handle(

@@ -31,6 +31,7 @@ fn answer_from_the_future(node: &Arc<QuicTransport>) {
                         observed: inbound.from.address.clone(),
                         version: None,
                         network_kind: kad_core::NetworkKind::Open,
+                        is_kind_guessed: false,
                         stores: true,
                     };
                     codec().encode_response(now(), &pong).unwrap()

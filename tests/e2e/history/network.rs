@@ -13,7 +13,7 @@ use crate::history::check::History;
 use crate::history::client::{Client, key_of};
 use crate::support::socket;
 
-/// Holders of a record: 6 of them must acknowledge, and a read asks 6.
+/// Holders of a record: 5 of them must acknowledge, and a read asks 5.
 const K: u16 = 8;
 
 /// Rounds of reads after which all must read the same.

@@ -1,5 +1,5 @@
 //! Seeded histories of clusters whose machines join, leave, stop, crash, are partitioned, and lose or
-//! restore their disks, while clients read and write. Each history ends with nine quiet days.
+//! restore their disks, while clients read, write and drop tombstones. Each history ends with nine quiet days.
 //!
 //! A key has one writer at a time, so the oracle is simple: a confirmed read returns the latest
 //! acknowledged write, or a write that has failed. Of the swaps of one version, at most one succeeds.
@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, Node, Parameters};
-use kad_store::MemoryBackend;
+use kad_store::{Backend as _, Change, Commit, MemoryBackend, Table};
 use kad_test_support::seeds_from;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -130,6 +130,8 @@ struct Cluster<'a> {
     max_machines: usize,
     machines: Vec<Machine>,
     started: usize,
+    /// Breaks a rule on purpose: a restored disk passes for the disk that it replaces.
+    hides_lost_disks: bool,
 }
 
 impl Cluster<'_> {
@@ -221,7 +223,11 @@ impl Cluster<'_> {
                 network.sleep(MINUTE).await;
                 if self.can_lose_a_disk().await {
                     let machine = &mut self.machines[index];
-                    machine.disk = machine.backup.take().unwrap_or_default();
+                    let disk = machine.backup.take().unwrap_or_default();
+                    if self.hides_lost_disks {
+                        copy_roster(&machine.disk, &disk);
+                    }
+                    machine.disk = disk;
                     machine.node = replace_disk(network, &machine.node, machine.disk.clone()).await;
                     // A restore is undetectable while the peers that know better are cut off.
                     network.sleep(MINUTE / 6).await;
@@ -250,8 +256,26 @@ impl Cluster<'_> {
     }
 }
 
+fn copy_roster(from: &MemoryBackend, to: &MemoryBackend) {
+    let key = b"state/roster";
+    let version = to.version().unwrap();
+    if version > 0 {
+        let change = Change {
+            table: Table::Meta,
+            key: key.as_slice().into(),
+            value: from.get(Table::Meta, &[key]).unwrap().remove(0),
+        };
+        let commit = Commit {
+            expected: version,
+            next: version + 1,
+            changes: &[change],
+        };
+        to.commit(commit).unwrap();
+    }
+}
+
 /// Returns the number of confirmed reads.
-fn check_history(seed: u64, machines: usize, k: u16) -> usize {
+fn check_history(seed: u64, machines: usize, k: u16, hides_lost_disks: bool) -> usize {
     eprintln!("seed {seed}, {machines} machines, k = {k}");
     testing::run(seed, async |network| {
         network.set_latency(Duration::from_millis(1)..=Duration::from_millis(60));
@@ -264,6 +288,7 @@ fn check_history(seed: u64, machines: usize, k: u16) -> usize {
             max_machines: machines.max(3) + 2,
             machines: Vec::new(),
             started: 0,
+            hides_lost_disks,
         };
         for _ in 0..machines {
             cluster.add(Duration::ZERO).await;
@@ -278,6 +303,13 @@ fn check_history(seed: u64, machines: usize, k: u16) -> usize {
             .await;
             let seconds = *[0, 0, 1, 5, 30, 660].choose(&mut rng).unwrap();
             network.sleep(Duration::from_secs(seconds)).await;
+
+            // This fails while a voter is away.
+            if let Some(node) = cluster.running().choose(&mut clients)
+                && clients.random_ratio(1, 3)
+            {
+                drop(node.pairs().drop_tombstones(Duration::ZERO).await);
+            }
         }
 
         cluster.recover().await;
@@ -301,7 +333,14 @@ fn check_history(seed: u64, machines: usize, k: u16) -> usize {
 /// With k = 3, five machines have replica sets that differ from key to key.
 fn check_small_histories(seeds: std::ops::RangeInclusive<u64>) {
     let count = seeds.clone().count();
-    let check = |seed| check_history(seed, 1 + seed as usize % 5, [3, 20][seed as usize % 2]);
+    let check = |seed| {
+        check_history(
+            seed,
+            1 + seed as usize % 5,
+            [3, 20][seed as usize % 2],
+            false,
+        )
+    };
     let reads: usize = seeds.map(check).sum();
     assert!(reads > 50 * count, "only {reads} reads were confirmed");
 }
@@ -323,7 +362,18 @@ fn a_thousand_histories_of_small_rosters_lose_no_write() {
 fn histories_of_large_rosters_lose_no_write() {
     for (machines, seeds) in [(25, 0..50), (100, 0..10)] {
         for seed in seeds {
-            check_history(seed, machines, 20);
+            check_history(seed, machines, 20, false);
         }
     }
+}
+
+#[test]
+#[ignore = "slow: .ci/long histories"]
+fn the_histories_find_a_restored_disk_that_votes_as_if_it_were_current() {
+    let is_found = |seed| {
+        let failure = std::panic::catch_unwind(|| check_history(seed, 3, 20, true)).err();
+        let message = failure.and_then(|failure| failure.downcast::<String>().ok());
+        message.is_some_and(|message| message.starts_with("key "))
+    };
+    assert!((0..200).any(is_found));
 }

@@ -40,6 +40,7 @@ fn every_default_matches_its_documented_value() {
         "closed_network",
         "is_kind_declared",
         "has_had_network",
+        "is_newcomer",
         "applications",
     ] {
         settings.remove(&format!("Builder.{internal}"));

@@ -65,6 +65,7 @@ impl Attacker {
                     observed: inbound.from.address,
                     version: None,
                     network_kind: kad_core::NetworkKind::Open,
+                    is_kind_guessed: false,
                     stores: true,
                 },
                 Request::FindNode { .. } => Response::Nodes {

@@ -171,6 +171,7 @@ async fn hostile_ids(
                         observed: inbound.from.address,
                         version: None,
                         network_kind: NetworkKind::Open,
+                        is_kind_guessed: false,
                         stores: true,
                     },
                     Request::FindNode { .. } => Response::Nodes {

@@ -562,7 +562,7 @@ fn holders_without_space_for_a_newer_version_do_not_confirm_the_old_version() {
         let value = noise(1, 60_000);
         for key in ["a", "b", "c"] {
             let stored = added[0].put(key, &value).await.unwrap();
-            assert!(stored.replicas.is_majority_only, "{}", stored.replicas);
+            assert!(stored.replicas.is_degraded(), "{}", stored.replicas);
             for reader in &full {
                 assert_eq!(
                     reader.get(key).await.unwrap().unwrap().version,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use kad_node::cluster::{ForgetError, MachineRole, RecoverError};
+use kad_node::cluster::{ForgetError, LeaveError, MachineRole, RecoverError};
 use kad_node::diagnostics::{HealthProblem, NotReady};
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, ModePolicy, Node};
@@ -13,7 +13,7 @@ use kad_store::MemoryBackend;
 use crate::support::machines::{
     PROMOTION_DELAY, add, address, copy_of, found, machine, replace_disk, roster, sizes,
 };
-use crate::support::{MINUTE, value_of};
+use crate::support::{MINUTE, keypair, value_of};
 
 const PAIRS: usize = 30;
 
@@ -333,6 +333,57 @@ fn a_new_machine_at_the_address_of_a_dead_voter_replaces_it_without_a_wait() {
         assert_eq!(roster(&new).await.role, Some(MachineRole::Voter));
         assert_eq!(sizes(&new).await.0, 5);
         assert!(is_ready(&new).await);
+    });
+}
+
+#[test]
+fn a_new_machine_sees_that_it_has_the_address_of_a_dead_voter() {
+    run(async |network| {
+        let nodes = found(&network, 0..3).await;
+        network.crash(&nodes[2]).await;
+        let is_first = |number: &usize| {
+            let id = keypair(*number as u16).node_id();
+            nodes.iter().all(|node| id < node.id())
+        };
+
+        // The voter with the smallest id proposes the changes.
+        let builder = machine((9..).find(is_first).unwrap()).bootstrap(address(0));
+        let builder = builder.promotion_delay(Duration::ZERO);
+        let new = network.spawn_at(address(2), builder).await.unwrap();
+        network.sleep(MINUTE).await;
+        assert_eq!(sizes(&new).await, (3, 3));
+    });
+}
+
+#[test]
+fn no_voter_leaves_or_is_forgotten_while_the_others_cannot_copy_its_records() {
+    run(async |network| {
+        let mut nodes = found(&network, 0..1).await;
+        let value = vec![0; 30_000];
+        for number in 1..3 {
+            let builder = machine(number).bootstrap(address(0)).max_storage(100_000);
+            nodes.push(network.spawn_at(address(number), builder).await.unwrap());
+            network.sleep(MINUTE).await;
+        }
+        // Each of the small voters gets pairs that the other has no space for.
+        for away in 1..3 {
+            network.partition(&nodes[away..=away]);
+            for key in 0..3 {
+                let put = nodes[3 - away].put(format!("{away}/{key}"), &value);
+                put.await.unwrap();
+            }
+        }
+        network.heal();
+        network.sleep(MINUTE).await;
+
+        let refused = nodes[0].cluster().leave(|_| {}).await;
+        assert!(
+            matches!(refused, Err(LeaveError::VotersCannotCopy)),
+            "{refused:?}"
+        );
+        network.crash(&nodes[0]).await;
+        let refused = nodes[1].cluster().forget(nodes[0].id()).await;
+        assert!(matches!(refused, Err(ForgetError::NotTaken)), "{refused:?}");
     });
 }
 

@@ -149,7 +149,7 @@ fn a_repeated_operation_takes_one_round_trip() {
             node.get(&key).quorum(1).await.unwrap().unwrap();
 
             // The quorum and two spare requests, and one request for the first replica.
-            assert!(requests().await - before <= 8 + 1);
+            assert!(requests().await - before <= 11 + 2 + 1);
         }
     });
 }

@@ -81,7 +81,7 @@ class Network:
 
     @property
     def alpn(self) -> str:
-        return "nkad/17/" + self.digest[:8].hex()
+        return "nkad/18/" + self.digest[:8].hex()
 
 
 class Identity:

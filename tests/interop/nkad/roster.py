@@ -34,7 +34,7 @@ class Roster:
 
 def status_request(client: bytes, now: int) -> bytes:
     """The request of a client that knows no roster."""
-    report = struct.pack(">B4?QQBB", ROLE_CLIENT, False, False, False, True, 0, now, FOUNDING_REFUSED, 0)
+    report = struct.pack(">B4?4QBB", ROLE_CLIENT, False, False, False, True, 0, now, 0, 0, FOUNDING_REFUSED, 0)
     sender = client + struct.pack(">Q", 0)
     no_stamp = no_roster = b"\0"
     return report + sender + no_stamp + no_roster + struct.pack(">BQ?", STATUS, 0, False)
@@ -64,7 +64,7 @@ def _list(source: Reader, read: Callable[[Reader], T]) -> list[T]:
 
 
 def _skip_report(source: Reader) -> None:
-    source.fixed(struct.calcsize(">B4?QQ"))
+    source.fixed(struct.calcsize(">B4?4Q"))
     if source.u8() == FOUNDING_LISTED:
         source.fixed(8)
     _list(source, Reader.u8)

@@ -97,6 +97,7 @@ impl Adversary for Lying {
                 observed: from.address,
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                is_kind_guessed: false,
                 stores: true,
             },
             Request::FindNode { target, .. } => Response::Nodes {

@@ -393,6 +393,7 @@ mod tests {
                 observed: socket(observed),
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                is_kind_guessed: false,
                 stores: true,
             },
             Response::Nodes {
@@ -520,6 +521,7 @@ mod tests {
                 observed: SimAddress::new(5, Site::Private),
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                is_kind_guessed: false,
                 stores: true,
             },
             Response::Nodes {

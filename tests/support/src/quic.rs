@@ -143,7 +143,7 @@ impl Plain {
 
     /// A client with the key of node number `n`, in the right network.
     pub fn member(n: u8) -> Self {
-        Self::new(Some(&key(n)), &format!("nkad/17/{}", network()))
+        Self::new(Some(&key(n)), &format!("nkad/18/{}", network()))
     }
 
     /// Completes a handshake, and panics if it fails.

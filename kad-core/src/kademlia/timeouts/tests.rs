@@ -146,6 +146,7 @@ impl Harness {
                                 observed: 0,
                                 version: None,
                                 network_kind: crate::NetworkKind::Open,
+                                is_kind_guessed: false,
                                 stores: true,
                             },
                         ),

@@ -5,7 +5,7 @@ use crate::interface::draft::{Draft, PutOptions, Writer};
 use crate::interface::put_error::PutErrorKind;
 use crate::quorum::{Objections, Wait, WriteGoal};
 use crate::record::{MAX_CLOCK_SKEW, is_republishable, next_version_number, precedence};
-use crate::replication::Write;
+use crate::replication::{Write, WriteOptions};
 use crate::{Duration, Instant, Kind, Now, Record, RecordError, UnixTime};
 
 /// The current attempt of a put.
@@ -125,13 +125,15 @@ impl Attempt {
         Write {
             record: self.record.clone(),
             expected: options.expected,
-            republish: self.republishes(),
-            goal: WriteGoal {
-                wait,
-                is_blind: self.is_blind,
-                objections,
+            options: WriteOptions {
+                republish: self.republishes(),
+                goal: WriteGoal {
+                    wait,
+                    is_blind: self.is_blind,
+                    objections,
+                },
+                quorum: options.quorum,
             },
-            quorum: options.quorum,
             client: options.client,
         }
     }

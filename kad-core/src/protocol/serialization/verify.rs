@@ -138,6 +138,7 @@ impl<A> Response<A, RawRecord> {
                 observed,
                 version,
                 network_kind,
+                is_kind_guessed,
                 stores,
             } => {
                 let version =
@@ -147,6 +148,7 @@ impl<A> Response<A, RawRecord> {
                     observed,
                     version,
                     network_kind,
+                    is_kind_guessed,
                     stores,
                 }
             }

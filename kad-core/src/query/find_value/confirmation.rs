@@ -2,7 +2,8 @@
 //!
 //! A read asks for ever weaker evidence. It ends early with a quorum of holders that have sent
 //! records. Otherwise it asks the k closest nodes, and ends with a quorum of reliable answers.
-//! Otherwise it asks the next nodes, and only then counts the answers of full and of joining nodes.
+//! Otherwise it asks the next nodes, and only then counts the answers of full nodes. Those of joining
+//! nodes count too, unless the earlier holders are silent.
 //!
 //! A read does not wait for late nodes if they are too few to hide a successful write.
 //!
@@ -25,6 +26,8 @@ enum Evidence {
     Records,
     /// Answers of nodes that have no reason to lack a record.
     Reliable,
+    /// Answers of all nodes but the newcomers that have no record.
+    Earlier,
     /// Answers of all nodes that store this kind of record.
     Any,
 }
@@ -138,8 +141,34 @@ impl<A: Address> FindValueTask<A> {
 
     /// Why the read would not be confirmed if it ended now.
     pub(super) fn shortfall(&self, lookup: &Lookup<A>) -> Option<Shortfall> {
-        let tally = self.tally(lookup, Evidence::Any);
-        self.confirm(&tally).shortfall()
+        self.confirm(&self.final_tally(lookup)).shortfall()
+    }
+
+    /// The tally with the weakest evidence that may confirm this read.
+    fn final_tally(&self, lookup: &Lookup<A>) -> Tally {
+        let all = self.tally(lookup, Evidence::Any);
+        let mut coverages = self.answers.values().map(|&(_, coverage)| coverage);
+        let has_newcomers = self.local_answer == Some(Coverage::Joining)
+            || coverages.any(|coverage| coverage == Coverage::Joining);
+        if !has_newcomers || !self.confirm(&all).is_met() {
+            return all;
+        }
+
+        let earlier = self.tally(lookup, Evidence::Earlier);
+        let late = lookup.unanswered_subnets(holders::reach(self.policy.k));
+        if decide(&earlier, Goal::CountNewcomers { late }).is_met() {
+            all
+        } else {
+            earlier
+        }
+    }
+
+    /// Whether the newest version that was found may be at fewer holders than a quorum.
+    pub(super) fn is_spreading(&self, lookup: &Lookup<A>) -> bool {
+        let tally = || self.tally(lookup, Evidence::Records);
+        !self.versions.is_empty()
+            && (self.versions.outdated().next().is_some()
+                || !decide(&tally(), Goal::Confirm { answers: None }).is_met())
     }
 
     fn confirm(&self, tally: &Tally) -> Decision {
@@ -149,8 +178,7 @@ impl<A: Address> FindValueTask<A> {
 
     #[cfg(feature = "tracing")]
     pub(crate) fn summarize(&self, lookup: &Lookup<A>) -> crate::quorum::Summary {
-        self.tally(lookup, Evidence::Any)
-            .summarize_read(self.policy.quorum)
+        self.final_tally(lookup).summarize_read(self.policy.quorum)
     }
 
     pub(super) fn are_most_joining(&self) -> bool {
@@ -261,7 +289,10 @@ impl<A: Address> FindValueTask<A> {
         let counts = match evidence {
             Evidence::Records => is_reliable && has_records && !needs_pages,
             Evidence::Reliable => is_reliable,
-            Evidence::Any => true,
+            Evidence::Earlier if coverage == Coverage::Joining && !is_reliable && !has_records => {
+                return Vote::No(Reason::Joining);
+            }
+            Evidence::Earlier | Evidence::Any => true,
         };
         if counts { Vote::Yes } else { Vote::Pending }
     }

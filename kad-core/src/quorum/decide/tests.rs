@@ -117,6 +117,7 @@ fn roster_of(size: u64, has_local_vote: bool) -> NamedVoters {
         stamp,
         incarnation: 1,
         is_confirmed: true,
+        applied_drop: Default::default(),
     });
     let mut voters = NamedVoters::new(electorate, Some(stamp), id(0), responder);
     (1..=size).for_each(|index| voters.on_response(id(index), responder));

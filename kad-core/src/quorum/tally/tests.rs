@@ -107,10 +107,10 @@ fn peers_without_a_type_lower_the_quorum_only_if_the_lookup_reaches_all_peers() 
 }
 
 #[test]
-fn a_write_with_only_a_majority_succeeds_and_says_so() {
+fn a_write_with_only_a_majority_succeeds_and_names_the_full_nodes() {
     let groups = [(0, 11, Vote::Yes), (0, 29, Vote::No(Reason::Full))];
     let count = tally(NetworkKind::Private, &groups).replica_count();
-    assert!(count.check(None).is_ok() && count.is_majority_only);
+    assert!(count.check(None).is_ok() && count.is_degraded());
     assert_eq!(count.to_string(), "12 of 20 replicas (29 nodes are full)");
 }
 

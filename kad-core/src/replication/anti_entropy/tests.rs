@@ -3,6 +3,7 @@
 use alloc::vec;
 
 use super::*;
+use crate::NetworkKind;
 use crate::id::prefix::Prefix;
 use crate::{NetworkId, Parameters, Rules, UnixTime};
 

@@ -128,7 +128,7 @@ proptest! {
         }
         prop_assert!(is_settled(&placement));
         for placed in &placement.records {
-            let mut asked = placed.replicas.outcome(false, &Voters::new(NetworkKind::Open.policy(), K), None, true).holders;
+            let mut asked = placed.replicas.outcome(&Voters::new(NetworkKind::Open.policy(), K), None, true).holders;
             let key = placed.payload.key();
             let living = (0..nodes).filter(|&node| abilities[node].0).count();
             prop_assert_eq!(asked.len(), living.min(K));
@@ -178,7 +178,7 @@ proptest! {
             .filter(|(address, _)| !dead[*address as usize])
             .collect();
         for placed in &placement.records {
-            let asked = placed.replicas.outcome(false, &Voters::new(NetworkKind::Open.policy(), K), None, true).holders;
+            let asked = placed.replicas.outcome(&Voters::new(NetworkKind::Open.policy(), K), None, true).holders;
             let key = placed.payload.key();
             let mut closest = living.clone();
             closest.sort_by_key(|(_, id)| id.distance(key));
@@ -261,7 +261,6 @@ fn each_node_has_one_store_in_flight_and_its_late_response_counts() {
     placement.on_verdicts(first.id, &[Verdict::Stored, Verdict::Full]);
     let replies = |index: usize| {
         placement.records[index].replicas.outcome(
-            false,
             &Voters::new(NetworkKind::Open.policy(), K),
             None,
             true,

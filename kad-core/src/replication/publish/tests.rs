@@ -39,7 +39,7 @@ fn task(records: Vec<Record>, republish: bool) -> Publish<u32> {
     Publish::for_application(
         first,
         records.into_iter().map(Payload::Record),
-        BulkWrite::to_all(republish),
+        WriteOptions::to_all(republish),
         policy,
     )
 }

@@ -14,8 +14,8 @@ use super::chunk_store::{ChunkStore, put_with_retries};
 use super::fetcher::{Fetcher, Maintenance};
 use super::tree::{Format, Stripe};
 
-/// A record with fewer replicas is stored again: three quarters of the default k, as many as a put
-/// waits for. The number is scaled down by the record's replica class, and in small networks.
+/// A record with fewer replicas is stored again: three quarters of the default k.
+/// The number is scaled down by the record's replica class, and in small networks.
 const MIN_REPLICAS: usize = 15;
 
 impl<C: ChunkStore> Fetcher<'_, C> {

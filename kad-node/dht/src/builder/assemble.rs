@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 
 use super::Builder;
+use super::adoption::Adoption;
 use super::connectivity::Connectivity;
 use super::conversion::anonymous_writer;
 use super::open_store::{KeyOrigin, OpenStore};
@@ -32,6 +33,7 @@ use crate::engine::join_state::{JoinState, RecentContacts, TableState};
 use crate::engine::pairs::{self, PairsServer};
 use crate::engine::postponed::repair_postponed;
 use crate::engine::rpc::Rpc;
+use crate::engine::versions::Versions;
 use crate::engine::watchers::{ChangeFeed, Watchers};
 use crate::environment::Clock;
 use crate::node::{Applications, Inner, PeerConnector, RunState, Subscriptions};
@@ -112,6 +114,7 @@ impl Builder {
             saved,
             hooks,
             tasks,
+            recorded,
             ..
         } = store;
 
@@ -124,6 +127,19 @@ impl Builder {
         let (network_kind_sender, network_kind) = watch::channel(config.network_kind);
         let repair_bytes = Arc::new(AtomicU64::new(0));
         let subnet_stats = Arc::new(SubnetStats::default());
+
+        if config.adopts_network_kind || !config.knows_network_kind {
+            let adoption = Adoption {
+                initial_kind: config.network_kind,
+                kinds: network_kind.clone(),
+                storage: storage.clone(),
+                policy: policy.clone(),
+                saved: Arc::downgrade(&saved),
+                recorded,
+                environment: environment.clone(),
+            };
+            tasks.spawn_finite("kind of network", adoption.run());
+        }
 
         // Load the peers that were saved by the previous run.
         let load = {
@@ -139,7 +155,7 @@ impl Builder {
         let recent_contacts = RecentContacts::new(contacts);
         let link_connections = quic.as_ref().and_then(|quic| quic.link_connections());
         let links_peers = link_connections.is_some();
-        if self.closed_network.is_some() || config.network_kind == kad_core::NetworkKind::Cluster {
+        if self.closed_network.is_some() || config.network_kind.has_roster() {
             // Also rejoin through the saved storing nodes. That list is saved on every change, so
             // it can be newer than the contacts, which are saved only every few minutes.
             for node in &storing_nodes {
@@ -177,23 +193,22 @@ impl Builder {
             environment: environment.clone(),
             max_ttl: rules.max_ttl,
             stores: config.stores,
-            allows_reads: config.network_kind.is_trusted(),
+            network_kind: network_kind.clone(),
         };
         let mut handlers = self.handlers.clone();
         handlers.insert(holdings::protocol(), move |call| {
             holdings.clone().answer(call.payload)
         });
-        if config.stores
-            && config.network_kind.is_trusted()
-            && rules.types.contains(kad_core::Kind::KeyValue)
-        {
+        if config.stores && rules.types.contains(kad_core::Kind::KeyValue) {
             let pairs = PairsServer {
                 reader: reader.clone(),
                 storage: storage.clone(),
                 environment: environment.clone(),
             };
+            let network_kind = network_kind.clone();
             handlers.insert(pairs::protocol(), move |call| {
-                pairs.clone().answer(call.payload)
+                let pairs = network_kind.borrow().is_trusted().then(|| pairs.clone());
+                async move { pairs?.answer(call.payload).await }
             });
         }
         let handlers = Arc::new(Handlers::new(&handlers, gate.clone()));
@@ -223,6 +238,7 @@ impl Builder {
                 external_address: self.external_address.clone(),
                 addresses: addresses.clone(),
                 claims: Claims::default(),
+                versions: Versions::default(),
                 gate: gate.clone(),
                 handlers: handlers.clone(),
                 policy: policy.clone(),
@@ -369,6 +385,12 @@ impl Builder {
         }
     }
 
+    /// Whether the node stores nothing for others, and takes the kind of network from its peers at each
+    /// start.
+    pub(super) fn is_guessing_client(&self) -> bool {
+        !self.is_kind_declared && (self.mode == crate::ModePolicy::Client || !self.stores)
+    }
+
     /// The configuration of the state machine.
     pub(super) fn core_config(&self, mode: Mode) -> Result<Config, SpawnError> {
         if let Some(id) = self.duplicate_type {
@@ -382,7 +404,9 @@ impl Builder {
         config.chunk_replicas = self.chunk_replicas.unwrap_or(config.chunk_replicas);
         config.network_kind = self.network_kind.unwrap_or_default();
         config.adopts_network_kind =
-            !self.is_kind_declared && (self.mode == crate::ModePolicy::Client || !self.stores);
+            self.is_guessing_client() || self.is_newcomer && !self.is_kind_declared;
+        config.knows_network_kind =
+            self.peers.is_empty() || !self.is_newcomer && !self.is_guessing_client();
 
         // An invitation already says that a member is meant to stay.
         let delay_of_members = self.closed_network.as_ref().map(|_| Duration::ZERO);
@@ -390,10 +414,7 @@ impl Builder {
         config.promotion_delay = delay.unwrap_or(config.promotion_delay);
         config.founders = self.founders.unwrap_or_else(|| self.default_founders());
 
-        if config.network_kind.is_trusted() {
-            // Disable the per-subnet limits, because trusted machines often share a subnet.
-            config.table.subnets = SubnetLimits::NONE;
-        }
+        config.table.subnets = SubnetLimits::of(config.network_kind);
         if self.gate.has_rule() {
             // The first request to a peer waits for the admission rules at both ends, so allow time
             // for both.

@@ -107,7 +107,7 @@ impl Connectivity<'_> {
         self.tasks.spawn("reassigned addresses", greeting);
 
         let joiner = Joiner {
-            adopts_network_kind: self.config.adopts_network_kind,
+            asks_for_kind: !self.config.knows_network_kind,
             transport: self.transport.clone(),
             engine: self.engine.downgrade(),
             table_state: self.table_state.clone(),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kad_core::{ErrorChain, Keypair, NetworkKind, Rules};
+use kad_core::{ErrorChain, Keypair, Rules};
 use kad_store::{
     Backend, CallMonitor, Deadlines, Identity, Limits, Meta, Reader, RedbBackend, RedbConfig,
     Store, StoreError, TAKEOVER_DELAY, Table,
@@ -37,6 +37,8 @@ pub(super) enum KeyOrigin {
 
 /// A store that belongs to the starting node.
 pub(super) struct OpenStore {
+    /// The defaults that the start has recorded; `None` with a custom transport.
+    pub(super) recorded: Option<super::recorded::Recorded>,
     pub(super) storage: Arc<Storage>,
     pub(super) reader: Reader,
     pub(super) policy: Arc<Policy>,
@@ -97,7 +99,8 @@ impl Builder {
             deny_list,
             self.closed_network.is_some(),
         );
-        let policy = Arc::new(policy.with_quotas(!config.network_kind.is_trusted()));
+        policy.set_quotas(!config.network_kind.is_trusted());
+        let policy = Arc::new(policy);
         let hooks: AllStoreHooks = applications
             .iter()
             .map(|application| application.clone() as Arc<dyn StoreHooks>)
@@ -109,8 +112,8 @@ impl Builder {
         };
         let is_in_memory = self.store.0.is_none() && file.is_none();
 
-        // A node that adopts the kind of its peers does not know yet whether its network is open.
-        let kind = self.network_kind.filter(|_| !config.adopts_network_kind);
+        // A client does not know yet whether its network is open.
+        let kind = self.network_kind.filter(|_| !self.is_guessing_client());
         let signers = self.all_signers(keypair);
         let conversion = Conversion {
             target: Target::new(rules.clone(), keypair.clone(), signers, kind),
@@ -194,6 +197,7 @@ impl Builder {
             saved,
             identity,
             converted,
+            recorded: None,
             is_in_closed_network: self.closed_network.is_some(),
             tasks,
         })
@@ -237,7 +241,7 @@ impl Builder {
         let limits = Limits::default()
             .with_max_bytes(self.max_storage.unwrap_or(defaults.max_bytes))
             .with_max_subkeys(self.max_subkeys)
-            .with_quotas(self.network_kind.unwrap_or_default() == NetworkKind::Open);
+            .with_quotas(!self.network_kind.unwrap_or_default().is_trusted());
         let (mut store, calls) = match backend {
             None => (Store::in_memory(limits), CallMonitor::default()),
             Some(backend) => {

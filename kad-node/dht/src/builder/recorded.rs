@@ -21,6 +21,16 @@ enum Kind {
     Open,
 }
 
+impl From<NetworkKind> for Kind {
+    fn from(kind: NetworkKind) -> Self {
+        match kind {
+            NetworkKind::Cluster => Self::Cluster,
+            NetworkKind::Private => Self::Private,
+            NetworkKind::Open => Self::Open,
+        }
+    }
+}
+
 /// The content of the file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Recorded {
@@ -74,6 +84,10 @@ impl Recorded {
         })
     }
 
+    pub(super) fn set_network_kind(&mut self, kind: NetworkKind) {
+        self.network_kind = Some(kind.into());
+    }
+
     /// Whether a start has come as far as to open a store.
     pub(super) const fn has_started(self) -> bool {
         self.has_store || self.network_kind.is_some()
@@ -86,13 +100,8 @@ impl Recorded {
         kind: Option<NetworkKind>,
         has_store: bool,
     ) {
-        let kind = kind.map(|kind| match kind {
-            NetworkKind::Cluster => Kind::Cluster,
-            NetworkKind::Private => Kind::Private,
-            NetworkKind::Open => Kind::Open,
-        });
         let before = *self;
-        self.network_kind = kind;
+        self.network_kind = kind.map(Kind::from);
         self.has_store |= has_store;
         if *self != before {
             saved.write_file(Document::Defaults, self);
@@ -102,9 +111,10 @@ impl Recorded {
     /// The default limit of the store in bytes; `None` if the size of the disk is unknown.
     pub(super) fn max_storage(self, kind: NetworkKind) -> Option<u64> {
         let half = self.free_bytes? / 2;
-        Some(match kind {
-            NetworkKind::Cluster | NetworkKind::Private => half,
-            NetworkKind::Open => half.min(OPEN_MAX_STORAGE),
+        Some(if kind.is_trusted() {
+            half
+        } else {
+            half.min(OPEN_MAX_STORAGE)
         })
     }
 }

@@ -204,6 +204,8 @@ impl Builder {
         let storage = store.storage.clone();
         let kept_kind = recorded.network_kind();
         let kept_kind = kept_kind.filter(|_| self.standalone_key.is_none());
+        // A joiner records the kind once its network has confirmed it.
+        let kind_to_record = kind_to_record.filter(|_| !self.is_newcomer);
         let record = move |saved: &SavedState| {
             recorded.record_start(saved, kind_to_record.or(kept_kind), has_store);
             if kind_to_record.is_some() {
@@ -212,8 +214,9 @@ impl Builder {
             if let Some(files) = saved.files.as_ref().filter(|_| has_store) {
                 missing_store::end_permission(files);
             }
+            recorded
         };
-        self.with_saved(&store.saved, record).await?;
+        store.recorded = Some(self.with_saved(&store.saved, record).await?);
 
         if let Some(address) = self.external_socket() {
             transport.reachability().set_mapped(vec![address]);
@@ -267,6 +270,8 @@ impl Builder {
             self.standalone_key = None;
         }
         self.has_had_network = recorded.network_kind().is_some();
+        self.is_newcomer =
+            !self.has_had_network && !self.peers.is_empty() && self.closed_network.is_none();
         self.network_kind = self.network_kind.or_else(|| recorded.network_kind());
         if self.closed_network.is_some() {
             // A later start outside of the closed network must not trust strangers.

@@ -62,8 +62,9 @@ pub(crate) struct Joiner {
     pub(crate) bootstrap: Arc<BootstrapNodes>,
     /// Ends the pause between attempts when an operation has failed for lack of peers.
     pub(crate) needs_peers: Arc<Notify>,
-    /// [`Config::adopts_network_kind`](kad_core::Config::adopts_network_kind).
-    pub(crate) adopts_network_kind: bool,
+    /// Whether the node has started without [knowing](kad_core::Config::knows_network_kind) its kind of
+    /// network.
+    pub(crate) asks_for_kind: bool,
     /// Whether mDNS may find nodes that this node has never met.
     pub(crate) uses_mdns: bool,
     pub(crate) reachability: Option<watch::Receiver<Reachability>>,
@@ -305,10 +306,16 @@ impl Joiner {
         } = round;
 
         let first_pong = self.ping(&contacts);
-        if self.adopts_network_kind {
+        if self.asks_for_kind {
             // Learn the network kind from a pong before the join completes, because the quorums of
             // all operations depend on it.
             first_pong.await;
+            let checked = self.engine.inspect(kad_core::Kademlia::check_network_kind);
+            let checked = checked.await.ok_or(JoinError::Stopped)?;
+            checked.map_err(|error| JoinError::Unreachable {
+                bootstrap: Vec::new(),
+                lookup: Some(error),
+            })?;
         }
 
         // A bootstrap node that has completed a handshake is running, so keep retrying if it is
@@ -379,6 +386,10 @@ fn warn_of(error: &JoinError, retry_in: Duration) {
             lookup: Some(QueryError::NotAdmitted),
             ..
         } => "ask the operators of the bootstrap nodes about their bans and their rule for peers",
+        JoinError::Unreachable {
+            lookup: Some(QueryError::OtherNetworkKind { .. }),
+            ..
+        } => "give this node the kind of its network",
         _ if error
             .main_cause()
             .is_some_and(|cause| !cause.kind.is_unanswered()) =>

@@ -105,6 +105,8 @@ enum Completion {
 /// A request of a peer that waits for the response of the state machine.
 struct PendingReply {
     reply: DynReply,
+    /// The version of the request's frame.
+    version: u8,
     /// The sender and the request of a query, whose handler runs once the contacts are known.
     call: Option<(Contact<NodeAddress>, Call)>,
     exchange: Option<Exchange>,
@@ -115,7 +117,7 @@ pub(crate) struct DriverParts {
     pub(crate) is_standalone: bool,
     /// Whether the store is deleted after the node has stopped.
     pub(crate) is_temporary: bool,
-    /// The kind of network, which a client takes from its bootstrap nodes.
+    /// The kind of network, which a joiner takes from its bootstrap nodes.
     pub(crate) network_kind: watch::Sender<kad_core::NetworkKind>,
     pub(crate) machine: Kademlia<NodeAddress>,
     pub(crate) clock: Clock,
@@ -340,6 +342,7 @@ impl Driver {
             client_mode,
             request,
             reply,
+            version,
         } = incoming;
         // Two nodes must not answer under one id.
         if self.parts.storage.may_be_taken_over() {
@@ -354,6 +357,7 @@ impl Driver {
         let exchange = Exchange::new(&from, &request);
         let pending = PendingReply {
             reply,
+            version,
             call,
             exchange,
         };

@@ -140,15 +140,15 @@ pub(crate) struct HoldingsServer {
     pub(crate) max_ttl: Duration,
     /// Whether this node stores records for others.
     pub(crate) stores: bool,
-    /// Whether peers may ask for reads. A stranger could keep the disk busy with small requests.
-    pub(crate) allows_reads: bool,
+    /// Only trusted peers may ask for reads. A stranger could keep the disk busy with small requests.
+    pub(crate) network_kind: tokio::sync::watch::Receiver<kad_core::NetworkKind>,
 }
 
 impl HoldingsServer {
     /// `None` if the request is malformed or refused, or the store fails.
     pub(crate) async fn answer(self, request: Bytes) -> Option<Bytes> {
         let (check, keys) = parse_request(&request)?;
-        if check != Check::Index && !self.allows_reads {
+        if check != Check::Index && !self.network_kind.borrow().is_trusted() {
             return None;
         }
         let server = self.clone();

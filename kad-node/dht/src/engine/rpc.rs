@@ -24,6 +24,7 @@ use super::address_filter::AddressFilter;
 use super::claims::Claims;
 use super::handlers::Handlers;
 use super::refusals::{Exchange, name_of};
+use super::versions::Versions;
 use crate::connectivity::given_address::{GivenAddress, request_codec};
 use crate::environment::Environment;
 use crate::fair_queue::{FairQueue, Permit};
@@ -41,6 +42,7 @@ pub(crate) struct Rpc {
     pub(crate) external_address: Option<GivenAddress>,
     pub(crate) addresses: Arc<AddressFilter>,
     pub(crate) claims: Claims,
+    pub(crate) versions: Versions,
     pub(crate) gate: Gate,
     pub(crate) handlers: Arc<Handlers>,
     pub(crate) policy: Arc<Policy>,
@@ -70,6 +72,8 @@ pub(super) struct Incoming {
     pub(super) client_mode: bool,
     pub(super) request: Request,
     pub(super) reply: DynReply,
+    /// The version of its frame.
+    pub(super) version: u8,
 }
 
 impl Incoming {
@@ -99,11 +103,12 @@ impl Rpc {
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<VerifiedResponse, Failure> {
-        let frame = request_codec(&self.codec, self.external_address.as_ref()).encode_request(
-            self.environment.now(),
-            client_mode,
-            request,
-        );
+        let version = self.versions.get(to.id);
+        let codec = request_codec(&self.codec, self.external_address.as_ref()).into_owned();
+        let frame =
+            codec
+                .in_version(version)
+                .encode_request(self.environment.now(), client_mode, request);
         let frame = frame.map_err(|error| {
             tracing::debug!(%error, "a request could not be encoded");
             Failure::Local
@@ -131,6 +136,12 @@ impl Rpc {
             self.subnet_stats.objections.add(source, (failure == Failure::Busy).into());
             failure
         })?;
+
+        // A peer that has returned to an earlier release refuses one request, and offers its version.
+        let offered = self.codec.offered_version(&answer.frame);
+        if offered != version {
+            self.versions.set(to.id, offered);
+        }
 
         let confirmed_address = self.transport.confirmed_address(to);
         let from = Contact::new(
@@ -241,6 +252,7 @@ impl Rpc {
         driver: &mpsc::Sender<Decoded>,
     ) {
         let Inbound { from, frame, reply } = inbound;
+        let version = Codec::version_of(&frame);
         let decoded = self.codec.decode_request(self.environment.now(), frame);
         drop(permit);
         match decoded {
@@ -249,7 +261,7 @@ impl Rpc {
                 request: Request::Call(call),
                 ..
             }) if call.key.is_none() => {
-                self.answer_call(&from, call, Vec::new(), reply);
+                self.answer_call(&from, call, Vec::new(), reply, version);
             }
             Ok(decoded) => {
                 let Some(request) = self.validate(decoded.request, &from, driver).await else {
@@ -261,6 +273,7 @@ impl Rpc {
                     client_mode: decoded.client_mode || !is_server,
                     request,
                     reply,
+                    version,
                 };
                 self.deliver(incoming, decoded.external_address, driver)
                     .await;
@@ -320,13 +333,14 @@ impl Rpc {
         call: Call,
         closer: Vec<Contact<NodeAddress>>,
         mut reply: DynReply,
+        version: u8,
     ) {
         let call = self.handlers.admit(from.id, Source::of(from), call);
         if call.has_permit() {
             // A slow handler must not take the transport's permits from other requests.
             reply.defer();
         }
-        let codec = self.codec.clone();
+        let codec = self.codec.clone().in_version(version);
         let environment = self.environment.clone();
         let gate = self.gate.clone();
         let from = from.clone();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kad_core::outcome::{Repaired, ReplicaCensus};
 use kad_core::record::MAX_RECORD;
 use kad_core::replication::StoringNode;
-use kad_core::{Command, ErrorChain, Event, Input, Kademlia, NetworkKind, QueryError};
+use kad_core::{Command, ErrorChain, Event, Input, Kademlia, QueryError};
 use kad_net::quic::NodeAddress;
 use kad_store::StoreError;
 use tokio::sync::broadcast::error::RecvError;
@@ -369,7 +369,7 @@ impl Diagnostics<'_> {
 
         // In a cluster, `CutOff` would only repeat the unreachable nodes listed above.
         if !is_useless
-            && self.node.network_kind() != NetworkKind::Cluster
+            && !self.node.network_kind().has_roster()
             && self.node.inner.engine.inspect(Kademlia::is_cut_off).await?
         {
             problems.push(HealthProblem::CutOff);
@@ -416,7 +416,7 @@ impl Diagnostics<'_> {
     async fn compare(self) -> Result<(ReplicaCensus, bool), NodeError> {
         // Without peers, every record has one replica, in any kind of network.
         let is_open =
-            self.node.network_kind() == NetworkKind::Open && self.stats().await?.core.contacts > 0;
+            !self.node.network_kind().is_trusted() && self.stats().await?.core.contacts > 0;
         let mut repair = pin!(self.node.repair());
         let mut repaired = timeout(QUICK_REPAIR, &mut repair).await.ok().transpose()?;
         let counted = match repaired

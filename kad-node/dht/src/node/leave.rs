@@ -83,6 +83,9 @@ pub enum LeaveError {
         /// The number of storing nodes without this node.
         remaining: usize,
     },
+    /// Too many remaining voters of a cluster are full, or have a wrong clock.
+    #[error("too many of the other voters cannot copy its records")]
+    VotersCannotCopy,
     /// Records are damaged here, and no other node has them. The error of the disk may pass.
     #[error("{records} damaged record{} cannot be handed over", if *.records == 1 { "" } else { "s" })]
     Damaged {
@@ -162,8 +165,8 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`LeaveError::NoOtherNode`] and [`LeaveError::NoSpace`] before anything is sent;
-    /// [`LeaveError::MajorityAbsent`], [`LeaveError::NotTaken`], [`LeaveError::Damaged`]. The node then
-    /// stores records again.
+    /// [`LeaveError::MajorityAbsent`], [`LeaveError::VotersCannotCopy`], [`LeaveError::NotTaken`],
+    /// [`LeaveError::Damaged`]. The node then stores records again.
     ///
     /// # Cancel safety
     /// Dropping the future makes the node store records again. Replicas that were sent stay.
@@ -277,8 +280,7 @@ impl Cluster<'_> {
 
             idle_attempts += u32::from(!is_changing);
             if idle_attempts >= IDLE_ATTEMPTS {
-                let census = self.node.diagnostics().replicas().await?;
-                return Err(LeaveError::NotTaken(census));
+                return Err(LeaveError::VotersCannotCopy);
             }
         }
     }

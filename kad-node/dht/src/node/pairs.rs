@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{BoxStream, Stream, StreamExt as _, TryStreamExt as _};
 use kad_core::record::CLOCK_TOLERANCE;
-use kad_core::{NetworkKind, QueryError, UnixTime};
+use kad_core::{QueryError, UnixTime};
 
 pub use self::import::{FailedLine, ImportError, Imported, LineError, MAX_FAILED_LINES};
 use self::machines::{ClusterKeys, Machines};
@@ -117,7 +117,7 @@ pub enum PairsError {
         /// The number of keys.
         kept: u64,
     },
-    /// This client takes the kind of network from its bootstrap nodes, and none has answered yet.
+    /// This node takes the kind of network from its bootstrap nodes, and none has answered yet.
     #[error("no bootstrap node has answered, so the kind of network is unknown")]
     UnknownNetworkKind,
     /// Tombstones expire by themselves outside a cluster.
@@ -198,13 +198,13 @@ impl Pairs<'_> {
     /// Frees the space of the pairs that were deleted, or whose TTL has ended, at least `age` ago,
     /// on all nodes of the cluster.
     ///
-    /// **The old value of such a key returns if any store still has it**: a machine that was
-    /// forgotten and starts again, a restored disk, or a client with a lease. Choose an age above
-    /// the longest such absence, and above the repair interval of one hour.
+    /// A machine that is away, and a restored backup, later [set aside](Node::set_aside) their pairs that
+    /// the cluster lacks. **A node that still republishes an old value brings it back.** Choose an age
+    /// above the longest absence of such a node, and above the repair interval of one hour.
     ///
     /// # Errors
-    /// [`PairsError::NotACluster`]. [`PairsError::Unanswered`] unless all storing nodes answer; nothing
-    /// is dropped if a node is absent at the start. [`PairsError::NotRepaired`] if a node has missed
+    /// [`PairsError::NotACluster`]. [`PairsError::Unanswered`] unless all voters answer; nothing
+    /// is dropped if a voter is absent at the start. [`PairsError::NotRepaired`] if a node has missed
     /// deletions. [`QueryError::WrongClock`] if most peers have another time.
     ///
     /// # Cancel safety
@@ -217,6 +217,7 @@ impl Pairs<'_> {
         machines.check_all_answer()?;
 
         self.check_clock().await?;
+        machines.announce_drop(self.node).await?;
 
         let before = self.node.now() - age;
         let mut replicas = 0;
@@ -268,17 +269,19 @@ impl Pairs<'_> {
     }
 
     async fn scope(self) -> Result<Scope, PairsError> {
-        // A client learns the kind of network when it joins. Any other node knows it already.
+        // A joiner learns the kind of network from its peers.
         let _ = self.node.joined().await;
         let engine = &self.node.inner.engine;
-        let is_unknown = engine
-            .inspect(|machine| machine.config().adopts_network_kind)
+        let is_known = engine
+            .inspect(|machine| machine.config().knows_network_kind)
             .await?;
 
-        match self.node.network_kind() {
-            NetworkKind::Cluster => Ok(Scope::Cluster),
-            _ if is_unknown => Err(PairsError::UnknownNetworkKind),
-            NetworkKind::Private | NetworkKind::Open => Ok(Scope::Node),
+        if self.node.network_kind().has_roster() {
+            Ok(Scope::Cluster)
+        } else if is_known {
+            Ok(Scope::Node)
+        } else {
+            Err(PairsError::UnknownNetworkKind)
         }
     }
 }

@@ -91,7 +91,7 @@ impl Cluster<'_> {
     }
 
     /// Lets a node that has [left](Self::leave) its cluster be a machine again. Its old records return to
-    /// the cluster, unless they were overwritten or have a tombstone there.
+    /// the cluster, unless they were overwritten or deleted there.
     ///
     /// # Errors
     /// [`NodeError::Stopped`].
@@ -124,7 +124,7 @@ impl Node {
 
     /// Waits until this node has the place in its cluster that it can have now, or for the time limit.
     pub(crate) async fn wait_until_settled(&self, limit: Duration) -> Result<(), NodeError> {
-        if self.network_kind() != kad_core::NetworkKind::Cluster {
+        if !self.network_kind().has_roster() {
             return Ok(());
         }
         self.poll(limit, |machine| {

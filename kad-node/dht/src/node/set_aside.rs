@@ -1,4 +1,4 @@
-//! The records that a change of the node's key or network has set aside.
+//! The records that a node has set aside.
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
@@ -16,8 +16,9 @@ const PAGE_SIZE: usize = 64;
 ///
 /// A node that [changes its network](crate::Builder::reassign_store) sets aside the signed records
 /// and announcements of owners whose keys it lacks, and values that are too large for the new
-/// network. They do not expire, and no read finds them. They return if the node goes back to their
-/// network.
+/// network. They return if the node goes back to their network. A node of a cluster whose store has
+/// missed a [drop of tombstones](crate::pairs::Pairs::drop_tombstones) sets aside its older pairs that
+/// the cluster lacks. Such records do not expire, and no read finds them.
 #[derive(Debug, Clone, Copy)]
 pub struct SetAside<'a> {
     node: &'a Node,
@@ -46,7 +47,7 @@ pub struct SetAsideRecord {
 }
 
 impl Node {
-    /// Lists and deletes the records that a change of network has set aside.
+    /// Lists and deletes the records that this node has set aside.
     #[must_use]
     pub const fn set_aside(&self) -> SetAside<'_> {
         SetAside { node: self }

@@ -35,7 +35,8 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change<T = SignedValue> {
-    /// The record has a newer version, or was republished after it had expired.
+    /// The record has a newer version, or was republished after it had expired. After a cluster was
+    /// restored from a backup, the version may be older.
     Written(T),
     /// The record was deleted. A later version may follow.
     Deleted {
@@ -197,12 +198,6 @@ impl Node {
             View::new(slot.key, slot.kind),
             move |node, view, now, has_recovered| {
                 let record = view.records().next().filter(|record| record.expiry() > now);
-                if let Some(record) = record {
-                    // A later read through this node must not return an older version.
-                    let record = record.clone();
-                    node.inner.engine.feed_soon(Input::Observed { record });
-                }
-
                 let (holders, stats) = view.read.unwrap_or_default();
                 let newest = NewestVersion {
                     record: record.cloned(),
@@ -210,7 +205,12 @@ impl Node {
                     stats,
                     is_confirmed: view.failure.is_none(),
                 };
-                let change = reported.update(newest, now);
+                let change = reported.update(newest, view.is_authoritative, now);
+                if let Some(record) = record.filter(|_| change.is_some()) {
+                    // A later read through this node must not return an older version.
+                    let record = record.clone();
+                    node.inner.engine.feed_soon(Input::Observed { record });
+                }
 
                 let mut changes = Vec::from_iter(change.map(|change| change.map(convert)));
                 if has_recovered {
@@ -253,8 +253,14 @@ enum Reported {
 }
 
 impl Reported {
-    /// Returns the change to the newest version, if the consumer does not know it.
-    fn update(&mut self, newest: NewestVersion, now: UnixTime) -> Option<Change> {
+    /// Returns the change to the newest version, if the consumer does not know it. If that version
+    /// `is_authoritative`, a later version of the consumer is gone.
+    fn update(
+        &mut self,
+        newest: NewestVersion,
+        is_authoritative: bool,
+        now: UnixTime,
+    ) -> Option<Change> {
         let Some(change) = Change::of(&newest, now) else {
             let known = match std::mem::replace(self, Self::Expired) {
                 Self::Before(version) if version > 0 => version,
@@ -266,6 +272,9 @@ impl Reported {
         };
         let record = newest.record?;
         let is_new = match self {
+            Self::Before(version) if is_authoritative => {
+                record.version() != *version || *version == 0
+            }
             Self::Before(version) => record.version() > *version || *version == 0,
             Self::Version(known) => version_order(&record, known).is_ne(),
             Self::Expired => true,

@@ -12,6 +12,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,8 +59,10 @@ const MAX_PENALTY: Duration = Duration::from_millis(1500);
 /// The deny list and the validator, shared by the node's tasks and the store's writer.
 pub(crate) struct Policy {
     validator: Option<Arc<GuardedValidator>>,
-    /// Shares the validator among subnets; `None` if peers are trusted.
-    validations: Option<FairQueue>,
+    /// Shares the validator among subnets.
+    validations: FairQueue,
+    /// Whether peers are strangers, whose subnets have quotas.
+    has_quotas: AtomicBool,
     /// Whether the node has the shared set of a closed network.
     has_shared_set: bool,
     denied: RwLock<Arc<DenyList>>,
@@ -80,7 +83,8 @@ impl Policy {
     ) -> Self {
         Self {
             validator,
-            validations: None,
+            validations: FairQueue::with_quota(MAX_VALIDATIONS, MAX_VALIDATIONS_PER_SUBNET),
+            has_quotas: AtomicBool::new(false),
             has_shared_set,
             denied: RwLock::new(Arc::new(denied)),
             refused: Mutex::default(),
@@ -91,10 +95,8 @@ impl Policy {
     }
 
     /// Limits the calls of the validator that each subnet causes.
-    pub(crate) fn with_quotas(mut self, has_quotas: bool) -> Self {
-        self.validations =
-            has_quotas.then(|| FairQueue::with_quota(MAX_VALIDATIONS, MAX_VALIDATIONS_PER_SUBNET));
-        self
+    pub(crate) fn set_quotas(&self, has_quotas: bool) {
+        self.has_quotas.store(has_quotas, Ordering::Relaxed);
     }
 
     pub(crate) const fn has_validator(&self) -> bool {
@@ -171,14 +173,14 @@ impl Policy {
     ) -> Decision {
         let needs_permit =
             self.has_validator() && sender.to_subnet().is_some() && !self.is_own(record);
-        let Some(validations) = self.validations.as_ref().filter(|_| needs_permit) else {
+        if !needs_permit || !self.has_quotas.load(Ordering::Relaxed) {
             return self.decide(record, origin).await;
-        };
+        }
         let patience = match origin {
             RecordOrigin::Writer(_) => MAX_STORE_WAIT,
             _ => VALIDATION_DEADLINE,
         };
-        let Ok(permit) = timeout(patience, validations.acquire(sender)).await else {
+        let Ok(permit) = timeout(patience, self.validations.acquire(sender)).await else {
             return Decision::Later;
         };
 

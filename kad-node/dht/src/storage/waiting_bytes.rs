@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::Subnet;
 use kad_core::driver::Origin;
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 /// fewer than 3 times the free bytes, so it leaves a quarter to other writers.
 pub(super) struct WaitingBytes {
     capacity: usize,
-    has_quotas: bool,
+    has_quotas: AtomicBool,
     /// The key `None` stands for all writers without a quota.
     subnets: Mutex<BTreeMap<Option<Subnet>, usize>>,
 }
@@ -27,16 +28,20 @@ impl WaitingBytes {
     pub(super) fn new(capacity: usize, has_quotas: bool) -> Arc<Self> {
         Arc::new(Self {
             capacity,
-            has_quotas,
+            has_quotas: has_quotas.into(),
             subnets: Mutex::default(),
         })
+    }
+
+    pub(super) fn set_quotas(&self, has_quotas: bool) {
+        self.has_quotas.store(has_quotas, Ordering::Relaxed);
     }
 
     /// Reserves the bytes of a write; `None` if they do not fit.
     pub(super) fn reserve(self: &Arc<Self>, origin: Origin, bytes: usize) -> Option<Reservation> {
         let bytes = bytes.min(self.capacity);
         let subnet = match origin {
-            Origin::Peer(source) if self.has_quotas => source.to_subnet(),
+            Origin::Peer(source) if self.has_quotas.load(Ordering::Relaxed) => source.to_subnet(),
             _ => None,
         };
 

@@ -122,6 +122,7 @@ impl Holder {
                 observed: address,
                 version: None,
                 network_kind: self.node.diagnostics().network_kind(),
+                is_kind_guessed: false,
                 stores: is_writable,
             },
             Ok(Request::FindNode { .. }) => Response::Nodes {

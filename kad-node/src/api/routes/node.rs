@@ -312,6 +312,10 @@ impl From<LeaveError> for Problem {
                 "start the nodes that 'kad-node status' lists; for a node that is gone for good, \
                  run 'kad-node admin forget ID'",
             ),
+            LeaveError::VotersCannotCopy => problem(Code::QuorumNotMet).with_hint(
+                "raise --max-storage on the other nodes, make space on their disks, or add a node; \
+                 'kad-node status' on each node also checks its clock",
+            ),
             LeaveError::NotTaken(_) => problem(Code::QuorumNotMet)
                 .with_hint("'kad-node status' on each node says what to do"),
             LeaveError::Damaged { .. } => problem(Code::StoreFailed)

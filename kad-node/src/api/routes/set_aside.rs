@@ -1,4 +1,4 @@
-//! `/v1/set-aside`: the records that a change of network has set aside.
+//! `/v1/set-aside`: the records that the node has set aside.
 
 use axum::Json;
 use axum::extract::State;

@@ -1,4 +1,4 @@
-//! The warning for records that a change of network has set aside.
+//! The warning for records that the node has set aside.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ pub(super) async fn warning(node: &Node) -> Option<String> {
     let counted = timeout(READ_TIMEOUT, node.set_aside().count()).await;
     let records = match counted.ok()?.ok()? {
         0 => return None,
-        1 => "1 record of an earlier network is".to_owned(),
-        records => format!("{records} records of an earlier network are"),
+        1 => "1 record is".to_owned(),
+        records => format!("{records} records are"),
     };
     Some(format!(
-        "{records} set aside and not served; see 'kad-node admin set-aside export', and free the \
-         space with 'kad-node admin set-aside rm'"
+        "{records} set aside and not served, after a change of network or a missed drop of \
+         tombstones; see 'kad-node admin set-aside export', and free the space with 'kad-node admin set-aside rm'"
     ))
 }

@@ -1,4 +1,4 @@
-//! The records that a change of network has set aside.
+//! The records that the node has set aside.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! `admin set-aside`: the records that a change of network has set aside.
+//! `admin set-aside`: the records that the node has set aside.
 
 use crate::api::types::DeletedSetAside;
 use crate::cli::arguments::NodeArgs;

@@ -75,6 +75,7 @@ pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
                 observed: NodeAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))),
                 version: None,
                 network_kind: kad_core::NetworkKind::Open,
+                is_kind_guessed: false,
                 stores: true,
             },
             Request::FindNode { .. } => Response::Nodes {
@@ -162,7 +163,7 @@ impl Clients {
         number: u64,
         to: &Contact<NodeAddress>,
     ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        let mut config = quic::client(Some(&key(number)), &format!("nkad/17/{}", network()));
+        let mut config = quic::client(Some(&key(number)), &format!("nkad/18/{}", network()));
         config.transport_config(self.transport.clone());
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         self.endpoint

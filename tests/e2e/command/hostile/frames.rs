@@ -174,7 +174,7 @@ async fn nodes_of_other_networks_and_false_identities_fail_the_handshake() {
     for unknown in [
         Plain::new(
             None,
-            &format!("nkad/17/{}", daemon.started["network"].as_str().unwrap()),
+            &format!("nkad/18/{}", daemon.started["network"].as_str().unwrap()),
         ),
         Plain::new(Some(&key(3)), "h3"),
     ] {

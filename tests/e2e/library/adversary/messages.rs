@@ -120,6 +120,7 @@ impl Generator {
             observed,
             version: None,
             network_kind,
+            is_kind_guessed: false,
             stores: self.tactics.stores,
         }
     }

@@ -43,8 +43,8 @@ const KILLED_PERCENT: usize = 15;
 
 /// The default quorums of Nautilus KAD, which overlap among 20 holders. rust-libp2p leaves the read
 /// quorum to the application.
-const WRITE_QUORUM: Quorum = Quorum::N(NonZeroUsize::new(15).unwrap());
-const READ_QUORUM: usize = 6;
+const WRITE_QUORUM: Quorum = Quorum::N(NonZeroUsize::new(11).unwrap());
+const READ_QUORUM: usize = 11;
 
 const VALUE_BYTES: usize = 1024;
 

@@ -62,7 +62,7 @@ fn fixture_in(
     let recent_contacts = remembers_contact.then_some(contact);
     let bootstrap = Arc::new(bootstrap_nodes(transport, peers, &engine));
     let joiner = Joiner {
-        adopts_network_kind: false,
+        asks_for_kind: false,
         needs_peers: Arc::default(),
         transport: bootstrap.transport.clone(),
         engine: engine.downgrade(),

@@ -80,6 +80,7 @@ impl Driver {
         }
         let Some(PendingReply {
             reply,
+            version,
             call,
             exchange,
         }) = self.replies.remove(&reply_to)
@@ -91,9 +92,9 @@ impl Driver {
         }
         let rpc = &self.parts.rpc;
         if let (Some((from, call)), Response::Called { closer, .. }) = (call, &mut response) {
-            return rpc.answer_call(&from, call, std::mem::take(closer), reply);
+            return rpc.answer_call(&from, call, std::mem::take(closer), reply, version);
         }
-        let codec = rpc.codec.clone();
+        let codec = rpc.codec.clone().in_version(version);
         let now = rpc.environment.now();
         spans::spawn(async move {
             let frame = codec.encode_response(now, &response);
@@ -162,6 +163,10 @@ impl Driver {
                     Ok(StoreReply::RosterSaved)
                 };
                 (!storage.run(save, self.on_written(id))).then_some(StoreReply::Failed)
+            }
+            StoreOp::SetAside { records } => {
+                let set_aside = move |store: &mut Store| store.set_aside_all(&records);
+                (!storage.run(set_aside, self.on_written(id))).then_some(StoreReply::Failed)
             }
             StoreOp::LoadRoster => {
                 let network = self.parts.rpc.codec.rules().network;
@@ -270,7 +275,7 @@ impl Driver {
                 tracing::info!("this machine's clock agrees with its contacts' clocks again");
             }
             Event::NetworkKindAdopted(kind) => {
-                tracing::debug!(%kind, "took the kind of network from a bootstrap node");
+                tracing::debug!(%kind, "a peer has named the kind of network");
                 self.parts.network_kind.send_replace(kind);
             }
             Event::NetworkKindDiffers(peers) => {
@@ -281,6 +286,12 @@ impl Driver {
             Event::StoreRestored => {
                 tracing::warn!(
                     "the store is older than peers have seen it, as after a restore; the node copies the cluster's records before it votes again"
+                );
+            }
+            Event::PairsSetAside(pairs) => {
+                tracing::warn!(
+                    pairs,
+                    "the store has missed a drop of tombstones, so its pairs that the cluster lacks are set aside"
                 );
             }
             Event::OtherCluster(ref peer) => {

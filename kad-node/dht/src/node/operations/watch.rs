@@ -73,7 +73,8 @@ impl<T> Watch<T> {
 
 impl<T> Watch<Change<T>> {
     /// Reports only versions greater than `version`. Default 0: the current version comes first. If
-    /// `version` is not 0 and there is no record, the watch reports that this version has expired.
+    /// `version` is not 0 and there is no record, the watch reports that this version has expired. If a
+    /// cluster was restored and has only an older version, the watch reports that.
     ///
     /// Concurrent writers can sign the same version number. If the consumer has seen the loser, it
     /// gets the winner only by resuming after a smaller number.

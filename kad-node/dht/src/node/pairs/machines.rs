@@ -1,12 +1,12 @@
 //! Asks the machines of a cluster for pages of their pairs.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
-use kad_core::cluster::MachineRole;
 use kad_core::record::ReplicaClass;
-use kad_core::{Contact, Key};
+use kad_core::{Contact, Input, Key};
 use kad_net::quic::NodeAddress;
 
 use super::PairsError;
@@ -19,6 +19,10 @@ const PARALLEL_CALLS: usize = 64;
 
 /// The keys that are handled together. Their values take at most 8 MiB.
 const BATCH_KEYS: usize = 128;
+
+/// The pause between two announcements of a drop, and the number of announcements.
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_ANNOUNCEMENTS: usize = 100;
 
 /// A storing node, and the progress through its pairs.
 struct Machine {
@@ -89,10 +93,9 @@ impl Machines {
         let roster = roster.filter(|roster| roster.deployment.is_some());
         let roster = roster.ok_or_else(|| NodeError::from(kad_core::QueryError::NoRoster))?;
 
-        // A learner has no records of the cluster, unless it has been a voter or has brought its own.
+        // A learner may have been a voter, or may have brought its own records.
         let machines = roster.machines.iter();
-        let counted =
-            machines.filter(|machine| machine.is_answering || machine.role != MachineRole::Learner);
+        let counted = machines.filter(|machine| machine.is_answering || machine.role.has_vote());
         let absent = counted
             .clone()
             .filter(|machine| !machine.is_answering)
@@ -116,6 +119,24 @@ impl Machines {
             nodes: answering.len() + absent,
             answering,
             roster,
+        })
+    }
+
+    /// Returns once all voters have saved that tombstones are about to be dropped.
+    pub(super) async fn announce_drop(&self, node: &Node) -> Result<(), PairsError> {
+        node.inner.engine.feed(Input::AnnounceDrop).await?;
+        let mut unaware = 0;
+        for _ in 0..MAX_ANNOUNCEMENTS {
+            let roster = node.refresh_roster().await?;
+            unaware = roster.map_or(self.nodes, |roster| roster.unaware_of_drop);
+            if unaware == 0 {
+                return Ok(());
+            }
+            tokio::time::sleep(ANNOUNCEMENT_INTERVAL).await;
+        }
+        Err(PairsError::Unanswered {
+            answering: self.nodes.saturating_sub(unaware),
+            nodes: self.nodes,
         })
     }
 

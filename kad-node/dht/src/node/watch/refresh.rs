@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::limits::Source;
-use kad_core::{Contact, Event, Key, Kind, NetworkKind, NodeId, QueryError, Read};
+use kad_core::{Contact, Event, Key, Kind, NodeId, QueryError, Read};
 use kad_net::quic::NodeAddress;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
@@ -181,7 +181,7 @@ impl Refresher {
         self.view.send_modify(|view| {
             for (record, decision) in records.iter().zip(decisions) {
                 if matches!(decision, Decision::Refuse(_)) {
-                    view.remove_refused(record);
+                    view.remove_unchanged(record);
                 }
             }
         });
@@ -216,6 +216,7 @@ impl Refresher {
             Kind::Provider => Read::Providers(usize::MAX),
             _ => Read::All,
         };
+        let before = Vec::from_iter(self.view.borrow().records().cloned());
         let (found, stats) = self.node.find(self.key, kind, read, None).await?;
         let failure = found
             .shortfall
@@ -224,6 +225,12 @@ impl Refresher {
 
         self.view.send_modify(|view| {
             view.failure.clone_from(&failure);
+            view.is_authoritative = self.node.network_kind().has_roster()
+                && found.is_confirmed()
+                && (found.is_complete || !kind.has_subkeys());
+            if view.is_authoritative {
+                view.overrule(&before, &found);
+            }
             view.on_read(&found, stats, self.node.now());
         });
         failure.map_or(Ok(()), Err)
@@ -260,8 +267,7 @@ impl Refresher {
     async fn holders_changed(&mut self, mut events: broadcast::Receiver<Event<NodeAddress>>) {
         let lacks_holders = self.remote.len() < self.wanted_remote() && self.is_network_small();
         // The loss of any machine may leave a small cluster without a quorum.
-        let is_each_a_voter =
-            self.is_network_small() && self.node.network_kind() == NetworkKind::Cluster;
+        let is_each_a_voter = self.is_network_small() && self.node.network_kind().has_roster();
         let holders = Vec::from_iter(self.remote.iter().map(|remote| remote.holder));
         let subscriptions = self.remote.iter_mut().chain(&mut self.local);
         let mut ended: FuturesUnordered<_> = subscriptions.map(Subscription::ended).collect();

@@ -2,7 +2,8 @@
 //!
 //! Reads and holders only add to a view, and the greater version wins until it expires. So the order
 //! of arrival does not matter, and a holder cannot bring back an old version or a provider that has
-//! withdrawn. After an expiry, only a read can return to a smaller version.
+//! withdrawn. After an expiry, only a read can return to a smaller version. In a cluster, a confirmed
+//! read overrules the view, because the cluster may have been restored from a backup.
 //!
 //! A view that is half full shrinks to the size of its latest read, as made-up subkeys would otherwise
 //! fill it for as long as their TTL.
@@ -50,6 +51,8 @@ pub(super) struct View {
     pub(super) failure: Option<NodeError>,
     /// The number of failed reads so far.
     pub(super) failures: u64,
+    /// Whether the latest read has had each acknowledged write.
+    pub(super) is_authoritative: bool,
     has_warned: bool,
 }
 
@@ -66,6 +69,7 @@ impl View {
             is_complete: false,
             failure: None,
             failures: 0,
+            is_authoritative: false,
             has_warned: false,
         }
     }
@@ -96,6 +100,19 @@ impl View {
 
         let read = Vec::from_iter(found.records.iter().chain(&found.withdrawals));
         self.merge_read(&read, now);
+    }
+
+    /// Removes the records that the view had `before` a read with each acknowledged write, and that
+    /// this read lacks.
+    pub(super) fn overrule(&mut self, before: &[Record], found: &Found<NodeAddress>) {
+        let read = found.records.iter().chain(&found.withdrawals);
+        let read = BTreeMap::from_iter(read.map(|record| (record.subkey(), record)));
+        for record in before {
+            let found = read.get(&record.subkey());
+            if found.is_none_or(|found| precedence(record, found).is_gt()) {
+                self.remove_unchanged(record);
+            }
+        }
     }
 
     fn merge_read(&mut self, read: &[&Record], now: UnixTime) {
@@ -190,8 +207,8 @@ impl View {
         true
     }
 
-    /// Removes a record that this node no longer accepts, unless it was replaced meanwhile.
-    pub(super) fn remove_refused(&mut self, record: &Record) {
+    /// Removes a record, unless it was replaced meanwhile.
+    pub(super) fn remove_unchanged(&mut self, record: &Record) {
         let subkey = record.subkey();
         if self
             .records

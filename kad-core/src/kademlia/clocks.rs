@@ -1,41 +1,17 @@
-//! What a node learns from PONGs: the clocks of its contacts (`src/clocks.rs`), and the kinds of
-//! network for which they are set up.
+//! Reads the clocks of contacts (`src/clocks.rs`).
 
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::clocks::{Clocks, PINGS_AT_ONCE};
 use crate::query::{SingleRequest, Task};
 use crate::record::MAX_CLOCK_SKEW;
-use crate::replication::storing_nodes::StoringNodes;
-use crate::routing::holders::{self};
-use crate::{Address, Contact, Event, Instant, NetworkKind, NodeId, UnixTime};
-
-/// Contacts with another kind of network that a node remembers; further contacts are ignored.
-const MAX_OTHER_KINDS: usize = 16;
-
-/// The contacts that are set up for another kind of network.
-#[derive(Debug, Default)]
-pub(super) struct OtherKinds {
-    contacts: Vec<(NodeId, NetworkKind)>,
-    has_warned: bool,
-}
+use crate::routing::holders;
+use crate::{Address, Contact, Instant, UnixTime};
 
 impl<A: Address> Kademlia<A> {
     /// A peer has read its wall clock at the instant `at`.
-    pub(super) fn on_pong(
-        &mut self,
-        from: &Contact<A>,
-        unix: UnixTime,
-        at: Instant,
-        kind: NetworkKind,
-    ) {
-        if self.config.adopts_network_kind
-            && self.membership.bootstrap_nodes.contains(&Some(from.id))
-        {
-            self.adopt_network_kind(kind);
-        }
+    pub(super) fn on_clock_of_peer(&mut self, from: &Contact<A>, unix: UnixTime, at: Instant) {
         if self.table.get(from.id).is_none() {
             return;
         }
@@ -46,63 +22,6 @@ impl<A: Address> Kademlia<A> {
             .filter(|_| self.config.policy().counts_subnets());
         self.clocks
             .read(from.id, subnets.map(|subnets| subnets.narrow), unix, at);
-
-        if let Some(others) = &mut self.other_kinds {
-            others
-                .contacts
-                .retain(|&(id, _)| id != from.id && self.table.get(id).is_some());
-        }
-        if kind != self.config.network_kind {
-            let others = self.other_kinds.get_or_insert_default();
-            if others.contacts.len() < MAX_OTHER_KINDS {
-                others.contacts.push((from.id, kind));
-            }
-        }
-    }
-
-    fn adopt_network_kind(&mut self, kind: NetworkKind) {
-        let config = Arc::make_mut(&mut self.config);
-        config.adopts_network_kind = false;
-        if config.network_kind == kind {
-            return;
-        }
-        config.network_kind = kind;
-
-        self.storing_nodes = StoringNodes::new(Vec::new());
-        self.reset_cluster();
-        self.other_kinds = None;
-        self.replication
-            .set_policy(kind.policy(), self.now.monotonic);
-        self.set_maintenance_timer();
-        self.emit(Event::NetworkKindAdopted(kind));
-    }
-
-    /// [`Stats::other_network_kind`](crate::Stats::other_network_kind).
-    pub(super) fn other_network_kind(&self) -> Option<NetworkKind> {
-        let others = &self.other_kinds.as_ref()?.contacts;
-        let &(_, kind) = others.iter().find(|&&(id, _)| self.is_answering(id))?;
-        let own = self.config.policy();
-
-        // A stranger may claim anything.
-        let entries = others.iter().filter_map(|&(id, _)| self.table.get(id));
-        let subnets = holders::count(entries.map(|entry| entry.contact), own.fault_domain);
-        let all = holders::count(
-            self.table.contacts().map(|entry| entry.contact),
-            own.fault_domain,
-        );
-        (own.trusts_peers || 2 * subnets > all.min(MAX_OTHER_KINDS)).then_some(kind)
-    }
-
-    /// Notifies the application if contacts have another kind of network.
-    pub(super) fn check_network_kind(&mut self) {
-        let other = self.other_network_kind();
-        let Some(others) = &mut self.other_kinds else {
-            return;
-        };
-        let has_warned = core::mem::replace(&mut others.has_warned, other.is_some());
-        if let Some(kind) = other.filter(|_| !has_warned) {
-            self.emit(Event::NetworkKindDiffers(kind));
-        }
     }
 
     /// The offset of the clocks of the contacts in seconds, if enough of them are known.
