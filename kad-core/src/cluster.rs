@@ -116,7 +116,7 @@ pub(crate) struct Cluster<A> {
     roster: Option<Roster>,
     /// The machine for which `roster` was taken over.
     machine: Machine,
-    /// Whether this machine has founded its cluster alone, and has accepted no write.
+    /// Whether this node knows of no write in its cluster.
     is_pristine: bool,
     /// Whether this machine leaves or has left.
     has_left: bool,
@@ -238,6 +238,7 @@ impl<A: Address> Cluster<A> {
         }
 
         self.take_over_roster();
+        self.note_writes_of_peers();
         self.skip_silent_peers();
         if self.participant.roster().is_some() {
             self.propose_change();
@@ -291,7 +292,6 @@ impl<A: Address> Cluster<A> {
         self.is_dirty = true;
 
         if let Some(roster) = &self.roster {
-            self.is_pristine &= roster.machines().eq([machine]);
             self.peers.list(roster, self.id, self.now.monotonic);
         }
         self.ask_for_admission();

@@ -19,7 +19,7 @@
 //! ```
 //!
 //! 1. Each vote names the voters that its machine knows. An operation does not count the vote of a
-//!    machine that knows later voters ([`Participant::responder`]).
+//!    machine that knows later voters ([`Participant::votes_under`]).
 //! 2. Each incoming voter copies its records from old voters that have saved the joint version, until
 //!    these are a quorum for every key. That quorum overlaps each write quorum of an earlier version,
 //!    so the copy has all earlier writes. It also denies a quorum to all further operations of earlier

@@ -39,7 +39,7 @@ impl<A: Address> Cluster<A> {
     /// Starts a new epoch whose voters are this machine and the nodes of the voters that answer. Without
     /// a roster, these are all peers that answer and can vote.
     pub(crate) fn recover(&mut self) {
-        if !self.disk.is_loaded() || !self.admits(self.role()) {
+        if !self.disk.is_loaded() || !self.admits(self.role()) || self.is_outdated() {
             return;
         }
 
@@ -47,7 +47,9 @@ impl<A: Address> Cluster<A> {
         let peers = self.peers.0.values();
         let peers = peers.filter(|peer| peer.has_vote || !has_roster);
         let survivors = peers.filter_map(Peer::current).filter(|latest| {
-            self.admits(latest.report.role) && !self.is_foreign_stamp(latest.stamp)
+            self.admits(latest.report.role)
+                && !self.is_foreign_stamp(latest.stamp)
+                && !self.has_missed_drop(latest.machine, latest.report.applied_drop)
         });
         let survivors = survivors.map(Latest::as_voter).chain([self.local_voter()]);
 

@@ -227,7 +227,7 @@ impl<A: Address> Cluster<A> {
         // The first save of a new machine can wait until the state matters.
         let state = state.unwrap_or_else(|| State {
             saved: Saved::new(machine),
-            is_pristine: false,
+            is_pristine: !self.disk.had_records,
             has_left: false,
             applied_drop: UnixTime::default(),
         });

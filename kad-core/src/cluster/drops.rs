@@ -7,8 +7,10 @@
 //! no part in repairs.
 
 use super::Cluster;
+use super::peers::Peer;
 use super::sweep::Sweep;
 use crate::protocol::{Responder, Stamp};
+use crate::quorum::Machine;
 use crate::{Address, Duration, Instant, UnixTime};
 
 /// The pause after a sweep that has lacked a quorum, or whose store has failed.
@@ -79,6 +81,23 @@ impl<A: Address> Cluster<A> {
     /// bring a deleted pair back to the other.
     pub(crate) fn shares_drops_with(&self, responder: Responder) -> bool {
         responder.applied_drop == self.drops.applied
+    }
+
+    /// Whether a machine without a vote has `applied` an earlier drop than a voter that answers. A recovery
+    /// leaves it out, so that it has to sweep its store.
+    pub(super) fn has_missed_drop(&self, machine: Machine, applied: UnixTime) -> bool {
+        let has_vote =
+            |machine| (self.roster.as_ref()).is_some_and(|roster| roster.has_vote(machine));
+        let peers = self.peers.0.values().filter_map(Peer::current);
+        let peers = peers.filter(|latest| self.admits(latest.report.role));
+        let peers = peers.map(|latest| (latest.machine, latest.report.applied_drop));
+        let mut stores = peers.chain([(self.machine, self.drops.applied)]);
+        !has_vote(machine) && stores.any(|(other, later)| has_vote(other) && later > applied)
+    }
+
+    /// [`has_missed_drop`](Self::has_missed_drop) for this machine.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.has_missed_drop(self.machine, self.drops.applied)
     }
 
     /// The number of other voters that have not saved the latest drop, and this node if it is one.

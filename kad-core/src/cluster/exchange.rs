@@ -158,9 +158,17 @@ impl<A: Address> Cluster<A> {
 
         if let Some(peer) = self.peers.0.get_mut(&from.id) {
             peer.latest = Some(latest);
+            peer.is_outsider = false;
             peer.is_due |= yields;
         }
         is_foreign
+    }
+
+    /// A peer has answered a ROSTER request as a node of another kind of network.
+    pub(crate) fn on_outsider(&mut self, id: NodeId) {
+        if let Some(peer) = self.peers.0.get_mut(&id) {
+            peer.is_outsider = true;
+        }
     }
 
     /// A ROSTER request has ended without a response.

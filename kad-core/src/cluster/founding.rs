@@ -81,14 +81,25 @@ impl<A: Address> Cluster<A> {
         };
         if proposed.is_some_and(|proposed| proposed.is_ok()) {
             self.on_proposed();
-            let is_alone = self.participant.roster().is_some();
-            self.is_pristine = is_alone && !self.disk.had_records && !self.has_written;
         }
     }
 
-    /// Gives up a cluster that this machine has founded alone, for the cluster of a peer. Of two such
-    /// clusters, that with the smaller id stays. Returns whether this machine has yielded.
+    /// A write at any machine binds all nodes to their cluster.
+    pub(super) fn note_writes_of_peers(&mut self) {
+        let knows_of_write = |latest: &Latest| {
+            let is_machine = latest.stamp.is_some() && latest.report.role != Role::Client;
+            is_machine && !latest.report.is_pristine && !self.is_foreign_stamp(latest.stamp)
+        };
+        let mut messages = self.peers.0.values().flat_map(|peer| &peer.latest);
+        if self.is_pristine && self.participant.roster().is_some() && messages.any(knows_of_write) {
+            self.is_pristine = false;
+        }
+    }
+
+    /// Gives up a cluster without any write for the cluster of a peer. Of two such clusters, that with the
+    /// smaller id stays. Returns whether this node has yielded.
     pub(super) fn yield_to(&mut self, peer: &Latest) -> bool {
+        self.note_writes_of_peers();
         let is_first = peer.stamp.map(|stamp| stamp.deployment) < self.deployment();
         let is_machine = peer.report.role != Role::Client;
         if !self.is_pristine || !is_machine || peer.report.is_pristine && !is_first {
@@ -97,7 +108,6 @@ impl<A: Address> Cluster<A> {
 
         let saved = Saved::new(self.new_machine());
         self.participant = Participant::start(saved, self.config.k, self.rng.next_u64());
-        self.is_pristine = false;
         true
     }
 

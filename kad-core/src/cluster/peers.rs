@@ -26,6 +26,8 @@ pub(super) struct Peer<A> {
     pub(super) reach: Reach,
     /// Its latest message.
     pub(super) latest: Option<Latest>,
+    /// Whether it has said since that message that it is not set up for a cluster.
+    pub(super) is_outsider: bool,
     pub(super) is_listed: bool,
     pub(super) has_vote: bool,
     /// When it last answered, or was first tracked.
@@ -78,6 +80,7 @@ impl<A> Peer<A> {
             has_moved: false,
             reach: Reach::Unknown,
             latest: None,
+            is_outsider: false,
             is_listed: false,
             has_vote: false,
             heard: now,
@@ -97,14 +100,16 @@ impl<A> Peer<A> {
     pub(super) fn current(&self) -> Option<&Latest> {
         self.latest
             .as_ref()
-            .filter(|_| self.reach == Reach::Answering)
+            .filter(|_| self.reach == Reach::Answering && !self.is_outsider)
     }
 
     /// Whether it answers, and has not shown that it is not this machine.
     pub(super) fn answers_as(&self, machine: Machine) -> bool {
         let is_machine =
             |latest: &Latest| latest.machine == machine && latest.report.role != Role::Client;
-        self.reach == Reach::Answering && self.latest.as_ref().is_none_or(is_machine)
+        self.reach == Reach::Answering
+            && !self.is_outsider
+            && self.latest.as_ref().is_none_or(is_machine)
     }
 
     /// Whether a request is due or in flight whose answer is worth waiting for.

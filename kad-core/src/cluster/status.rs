@@ -40,6 +40,9 @@ pub struct RosterStatus<A> {
     pub missing_founders: usize,
     /// The voters that have not saved the latest [drop of tombstones](crate::Input::AnnounceDrop) yet.
     pub unaware_of_drop: usize,
+    /// Whether the store of this node has missed a drop of tombstones that a running voter has applied.
+    /// This node cannot [recover](crate::Input::Recover) the cluster then.
+    pub is_outdated: bool,
     /// The peers that belong to another cluster.
     pub other_clusters: Vec<Contact<A>>,
     roster: Option<Roster>,
@@ -169,6 +172,7 @@ impl<A: Address> Cluster<A> {
                 0
             },
             unaware_of_drop: self.count_unaware_voters(),
+            is_outdated: self.is_outdated(),
             other_clusters: foreign
                 .filter_map(|(_, peer)| peer.contact.clone())
                 .collect(),

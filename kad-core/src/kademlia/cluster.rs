@@ -13,7 +13,7 @@ use super::voters::Records;
 use crate::cluster::{Action, Cluster, Copied, Failure, Join, RosterStatus};
 use crate::lookup::{Lookup, LookupConfig, Seed};
 use crate::operation::Search;
-use crate::protocol::{Request, Response};
+use crate::protocol::{Rejection, Request, Response};
 use crate::query::requests::{PendingRequest, RequestEnd, RequestKind};
 use crate::query::{Query, QuorumCommand, Task};
 use crate::record::{MAX_CLOCK_SKEW, ReplicaClass};
@@ -167,13 +167,15 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The store is about to write these records. A node writes its peer record and the shared set by
-    /// itself, so these do not bind it to the cluster that it has founded.
+    /// The store is about to write these records. Nodes write their peer records and the shared set by
+    /// themselves, so these do not bind them to the cluster that they have founded.
     pub(super) fn note_writes<'a>(&mut self, mut records: impl Iterator<Item = &'a Record>) {
-        let own_key = self.local_id().to_key();
+        let is_own = |record: &Record| {
+            let is_peer_record = record.kind() == Kind::Signed && record.salt().is_empty();
+            is_peer_record || record.replicas() == ReplicaClass::Shared
+        };
         if let Some(cluster) = &mut self.cluster
-            && records
-                .any(|record| record.key() != own_key && record.replicas() != ReplicaClass::Shared)
+            && !records.all(is_own)
         {
             cluster.on_write();
         }
@@ -193,6 +195,9 @@ impl<A: Address> Kademlia<A> {
             Response::Roster { message, machines } => {
                 let clock = cluster.on_response(from, message, machines);
                 return clock.map(Some).ok_or(RequestEnd::Invalid);
+            }
+            Response::Rejected(Rejection::Unsupported) if request.kind == RequestKind::Roster => {
+                cluster.on_outsider(from.id);
             }
             Response::Rejected(_) => {}
             _ if request.is_to_client => {}

@@ -354,6 +354,7 @@ impl<A: Address> Kademlia<A> {
             coverage: self.coverage(request.kind),
             quorum,
             k,
+            chunk_replicas: self.config.chunk_replicas,
             network: self.config.policy(),
         };
         let voters = self.voters(lookup, true);

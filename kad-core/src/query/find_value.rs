@@ -60,6 +60,7 @@ pub(crate) struct ReadPolicy {
     /// The number of answers that confirm the read, if it is not the default.
     pub(crate) quorum: Option<usize>,
     pub(crate) k: usize,
+    pub(crate) chunk_replicas: usize,
     pub(crate) network: NetworkPolicy,
 }
 

@@ -24,6 +24,13 @@ pub(crate) enum Goal {
     /// A read counts the empty answers of newcomers, which the tally leaves out. This number of `late`
     /// peers has neither answered nor failed.
     CountNewcomers { late: usize },
+    /// A confirmed read of a cluster has found no immutable value, and says that there is none. Of the
+    /// `closest` voters, this number has `answered`. A value may have as few as `replicas` holders.
+    ConfirmAbsence {
+        closest: usize,
+        answered: usize,
+        replicas: usize,
+    },
 }
 
 /// When a write returns.
@@ -110,6 +117,21 @@ pub(crate) fn decide(tally: &Tally, goal: Goal) -> Decision {
             let silent = tally.silent_votes() + late;
             Decision::met_if(silent == 0 || tally.votes(Vote::Yes) > silent)
         }
+        // A successful write has reached a majority of its holders, which may be any of these voters.
+        Goal::ConfirmAbsence {
+            closest,
+            answered,
+            replicas,
+        } => match (closest + 1).saturating_sub(majority(replicas.min(closest))) {
+            needed if answered >= needed => Decision::Met,
+            needed => Decision::Failed(Shortfall {
+                received: answered,
+                needed,
+                counts_subnets: false,
+                is_read: true,
+                cause: tally.replica_count().cause,
+            }),
+        },
     }
 }
 

@@ -196,8 +196,9 @@ impl Participant {
     pub fn on_request(&mut self, request: Request) -> Response {
         self.learn(request.roster);
         let is_current = request.stamp == self.stamp();
-        let may_vote =
-            is_current && (self.standing == Standing::Confirmed || self.roster().is_none());
+        let may_vote = is_current
+            && (self.roster())
+                .is_none_or(|roster| self.is_confirmed() && roster.lists(request.sender));
 
         let answer = match request.question {
             Question::Status {

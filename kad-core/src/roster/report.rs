@@ -15,7 +15,7 @@ pub struct Report {
     pub is_confirmed: bool,
     /// Whether it cannot copy its records, for lack of space or because its clock is wrong.
     pub cannot_copy: bool,
-    /// Whether it has founded its cluster alone, and has accepted no write.
+    /// Whether it knows of no write in its cluster.
     pub is_pristine: bool,
     /// Whether it lacks the current address of a machine.
     pub wants_contacts: bool,

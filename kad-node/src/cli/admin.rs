@@ -39,8 +39,8 @@ Examples:
 Example:
   kad-node admin drop-tombstones --older-than 90d
 
-Without its tombstone, a deleted value returns if any store still has it: a forgotten machine that starts again, a \
-restored disk, or a client that republishes it. Choose an age above the longest such absence.")]
+Without its tombstone, a deleted value returns if a node still republishes it. Choose an age above the longest \
+time that such a node stays offline.")]
     DropTombstones(pairs::TombstonesArgs),
     /// Give up the damaged records of a running node that no other node can restore
     #[command(after_help = "\

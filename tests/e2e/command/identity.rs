@@ -119,7 +119,7 @@ fn member_init_and_member_join_keep_the_pairs_of_other_writers_and_set_their_rec
     assert_eq!(a.leases().len(), 1);
 
     let warnings = || c.run(&["status", "--json"]).last_json()["warnings"].to_string();
-    assert!(warnings().contains("1 record of an earlier network is set aside"));
+    assert!(warnings().contains("1 record is set aside"));
     let exported = c.run(&["admin", "set-aside", "export"]).json();
     let fields = ["kind", "name", "value", "owner"].map(|field| text(&exported[field]));
     assert_eq!(fields, ["record", "profile", "Bea", &stranger]);

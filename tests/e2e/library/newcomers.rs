@@ -36,10 +36,9 @@ async fn start_through(network: &Network, builder: &Builder, first: &Node, count
 /// The number of pairs that a node finds. Its other reads must fail.
 async fn count_found(reader: &Node) -> usize {
     let reads = (0..PAIRS).map(async |number| reader.get(number.to_string()).await);
-    let results = join_all(reads).await.into_iter().flatten();
-    results
-        .map(|pair| pair.expect("the pair is denied"))
-        .count()
+    let pairs = Vec::from_iter(join_all(reads).await.into_iter().flatten());
+    assert!(pairs.iter().all(Option::is_some), "a pair is denied");
+    pairs.len()
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use futures::future::join_all;
+use kad_node::cluster::RecoverError;
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, Change, ModePolicy, Node, Pair, Watch};
 use kad_store::MemoryBackend;
@@ -89,6 +90,32 @@ fn a_backup_from_before_a_drop_of_tombstones_revives_no_pair() {
         network.crash(&nodes[0]).await;
         assert_has_half(&nodes[1]).await;
         assert_has_set_aside_half(&nodes[2]).await;
+    });
+}
+
+#[test]
+fn a_recovery_beside_a_backup_from_before_a_drop_revives_no_pair() {
+    run(async |network| {
+        let (nodes, disks) = found_on_disks(&network).await;
+        fill(&nodes[0]).await;
+        let backup = copy_of(&disks[2]);
+        delete_half(&network, &nodes[0]).await;
+
+        network.crash(&nodes[1]).await;
+        network.crash(&nodes[2]).await;
+        let restored = replace_disk(&network, &nodes[2], backup).await;
+        network.sleep(MINUTE).await;
+        let refused = restored.cluster().recover().await;
+        assert!(
+            matches!(refused, Err(RecoverError::Outdated)),
+            "{refused:?}"
+        );
+
+        nodes[0].cluster().recover().await.unwrap();
+        network.sleep(MINUTE).await;
+        assert_eq!(sizes(&restored).await, (2, 2));
+        assert_has_half(&nodes[0]).await;
+        assert_has_set_aside_half(&restored).await;
     });
 }
 

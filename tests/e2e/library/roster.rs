@@ -7,7 +7,7 @@ use futures::future::{join, join_all};
 use kad_node::cluster::{ForgetError, LeaveError, MachineRole, RecoverError};
 use kad_node::diagnostics::{HealthProblem, NotReady};
 use kad_node::testing::{self, Network};
-use kad_node::{Builder, ModePolicy, Node};
+use kad_node::{Builder, ModePolicy, NetworkKind, Node, topic_key};
 use kad_store::MemoryBackend;
 
 use crate::support::machines::{
@@ -164,6 +164,44 @@ fn a_wiped_first_node_joins_the_cluster_that_calls_it() {
         );
         assert_eq!(sizes(&wiped).await, (3, 3));
         assert_has_all(&wiped, "kept").await;
+    });
+}
+
+#[test]
+fn wiped_bootstrap_nodes_give_up_their_empty_cluster_for_the_machine_with_the_records() {
+    run(async |network| {
+        found(&network, 0..2).await;
+        let survivor = add(&network, 2, 0).await;
+        network.sleep(MINUTE).await;
+        fill(&survivor, "kept").await;
+
+        // The two know only each other, and found a second cluster.
+        network.partition([&survivor]);
+        let wiped = found(&network, 0..2).await;
+        assert_eq!(sizes(&wiped[0]).await, (2, 2));
+        network.heal();
+        network.sleep(2 * MINUTE).await;
+
+        for node in &wiped {
+            let pair = node.get("0").await;
+            assert!(!pair.is_ok_and(|pair| pair.is_none()));
+        }
+        survivor.cluster().recover().await.unwrap();
+        assert_has_all(&wiped[1], "kept").await;
+    });
+}
+
+#[test]
+fn a_voter_that_runs_as_a_private_node_is_absent() {
+    run(async |network| {
+        let nodes = found(&network, 0..3).await;
+        for node in &nodes[1..] {
+            let as_private = |builder: Builder| builder.network_kind(NetworkKind::Private);
+            network.restart_with(node, as_private).await.unwrap();
+            network.sleep(MINUTE).await;
+        }
+        assert!(!roster(&nodes[0]).await.has_majority);
+        assert!(!is_ready(&nodes[0]).await);
     });
 }
 
@@ -384,6 +422,26 @@ fn no_voter_leaves_or_is_forgotten_while_the_others_cannot_copy_its_records() {
         network.crash(&nodes[0]).await;
         let refused = nodes[1].cluster().forget(nodes[0].id()).await;
         assert!(matches!(refused, Err(ForgetError::NotTaken)), "{refused:?}");
+    });
+}
+
+#[test]
+fn a_value_is_not_denied_while_enough_voters_are_down_to_hold_it_alone() {
+    run(async |network| {
+        let nodes = found(&network, 0..7).await;
+        let absent = || nodes[0].immutable().get(topic_key("absent"));
+        network.crash(&nodes[6]).await;
+        network.crash(&nodes[5]).await;
+        assert!(absent().await.unwrap().is_none());
+
+        // Three acknowledgements are enough for the write of a chunk.
+        network.crash(&nodes[4]).await;
+        let error = absent().await.unwrap_err().to_string();
+        assert_eq!(
+            error,
+            "quorum not met: 4 of 5 answers (3 nodes are unreachable)"
+        );
+        assert_eq!(value_of(&nodes[0], "absent").await, None);
     });
 }
 

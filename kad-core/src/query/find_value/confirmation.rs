@@ -9,6 +9,8 @@
 //!
 //! In a cluster, each majority of the holders has each acknowledged write, whatever their coverage.
 
+use alloc::vec::Vec;
+
 use super::{FindValueTask, peer_id};
 use crate::lookup::Lookup;
 use crate::protocol::message::Coverage;
@@ -141,7 +143,33 @@ impl<A: Address> FindValueTask<A> {
 
     /// Why the read would not be confirmed if it ended now.
     pub(super) fn shortfall(&self, lookup: &Lookup<A>) -> Option<Shortfall> {
-        self.confirm(&self.final_tally(lookup)).shortfall()
+        let tally = self.final_tally(lookup);
+        let shortfall = self.confirm(&tally).shortfall();
+        shortfall.or_else(|| decide(&tally, self.goal_for_absent_value()?).shortfall())
+    }
+
+    /// What a cluster needs to deny an immutable value, whose holders the roster does not name.
+    fn goal_for_absent_value(&self) -> Option<Goal> {
+        let named = self.voters.named.as_ref()?;
+        if self.request.kind != Kind::Immutable
+            || !self.holders.is_empty()
+            || self.policy.quorum.is_some()
+        {
+            return None;
+        }
+
+        let mut closest = Vec::from_iter(named.electorate.ids());
+        closest.sort_unstable_by_key(|id| id.distance(self.request.key));
+        closest.truncate(self.policy.k);
+        let has_answered = |&&id: &&NodeId| {
+            self.answers.contains_key(&id)
+                || self.policy.holder_id == Some(id) && self.local_answer.is_some()
+        };
+        Some(Goal::ConfirmAbsence {
+            closest: closest.len(),
+            answered: closest.iter().filter(has_answered).count(),
+            replicas: self.policy.chunk_replicas,
+        })
     }
 
     /// The tally with the weakest evidence that may confirm this read.

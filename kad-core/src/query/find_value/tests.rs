@@ -18,6 +18,7 @@ pub(crate) fn client_read<A: Address>(
         coverage: Coverage::Full,
         quorum: None,
         k: 20,
+        chunk_replicas: 5,
         network: NetworkKind::Open.policy(),
     };
     FindValueTask::new(

@@ -36,6 +36,9 @@ pub enum RecoverError {
     /// A majority of the voters answers, so the cluster changes its roster by itself.
     #[error("a majority of the voters answers")]
     HasMajority,
+    /// The store of this node would bring deleted pairs back. A voter that still runs can recover.
+    #[error("the store of this node has missed a drop of tombstones")]
+    Outdated,
     /// The node has stopped.
     #[error(transparent)]
     Node(#[from] NodeError),
@@ -68,6 +71,9 @@ impl Cluster<'_> {
         let all_answer = before.machines.iter().all(|machine| machine.is_answering);
         if before.has_majority && (!before.is_recovering || all_answer) {
             return Err(RecoverError::HasMajority);
+        }
+        if before.is_outdated {
+            return Err(RecoverError::Outdated);
         }
 
         self.node.inner.engine.feed(Input::Recover).await?;

@@ -139,7 +139,7 @@ pub(super) async fn drop_tombstones(
     Query(query): Query<TombstonesQuery>,
 ) -> Reply<DroppedTombstones> {
     let dropped = api.node.pairs().drop_tombstones(query.older_than.0).await?;
-    let risk = "these values return if a store that has missed their deletion joins the cluster";
+    let risk = "these values return if a node still republishes them";
     Ok(Json(DroppedTombstones {
         replicas: dropped.replicas,
         nodes: dropped.nodes,

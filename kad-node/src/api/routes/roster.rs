@@ -27,6 +27,7 @@ pub(super) async fn recover(
             RecoverError::HasMajority => {
                 "nothing needs a recovery; 'kad-node admin forget ID' removes a machine that is gone"
             }
+            RecoverError::Outdated => "run the command on a voter that 'kad-node status' shows as up",
             _ => "run the command on a storing machine of the cluster",
         };
         Problem::new(Code::Conflict, error).with_hint(hint)

@@ -35,7 +35,8 @@ pub(super) async fn warnings(node: &AppNode) -> Result<Vec<String>, NodeError> {
     let mut warnings = Vec::from_iter(roster.other_clusters.first().map(|peer| {
         format!(
             "node {} at {} belongs to another cluster of the same name, and is ignored; check \
-             --bootstrap, and give each deployment a network name of its own",
+             --bootstrap, and give each deployment a network name of its own. To move a node to the \
+             other cluster, start it with an empty data directory and a bootstrap node of that cluster",
             peer.id, peer.address
         )
     }));

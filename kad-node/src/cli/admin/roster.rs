@@ -22,8 +22,7 @@ pub(crate) struct RecoverArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node admin rejoin\n\n\
-    The old records of the node return to the cluster, also pairs whose tombstones have been dropped since it left. \
-    To avoid that, start the node with an empty data directory instead.")]
+    The old records of the node return to the cluster, unless they were overwritten or deleted there.")]
 pub(crate) struct RejoinArgs {
     #[command(flatten)]
     node: NodeArgs,
