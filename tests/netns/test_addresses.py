@@ -98,8 +98,8 @@ def test_a_container_is_reached_at_its_published_port(tmp_path: Path) -> None:
         assert external in json.dumps(ask(elsewhere, seed, "lookup", node.id)["node"])
 
 
-@pytest.mark.parametrize("is_public", [False, True])
-def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public: bool, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("is_public", "kind"), [(False, "private"), (True, "open"), (True, "private")])
+def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public, kind, tmp_path):
     hosts_file = tmp_path / "hosts"
     hosts_file.write_text("127.0.0.1 localhost\n")
     # `ip netns exec` gives each process a mount namespace of its own.
@@ -111,7 +111,8 @@ def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public: 
             options = ["--network", NETWORK, "--listen", f"0.0.0.0:{PORT}", "--bootstrap", f"seed:{PORT}", "--no-mdns"]
             options += ["--data", tmp_path / client.name]
             stack.enter_context(processes.Daemon(client.namespace, with_hosts, *options))
-        start(stack, lab.internet if is_public else first.namespace, "0.0.0.0", [], tmp_path / "first", "--no-mdns")
+        where = lab.internet if is_public else first.namespace
+        start(stack, where, "0.0.0.0", [], tmp_path / "first", "--no-mdns", "--network-kind", kind)
         with hosts_file.open("a") as names:
             names.write(f"{seed} seed\n")
 
@@ -123,7 +124,9 @@ def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public: 
         until(f"both are {expected}", lambda: all(state(client) == expected for client in others), SECONDS)
         wait_for_replicas(first.namespace, [f"{seed}:{PORT}"], 1 if is_public else 3)
         # These nodes could not know at their start that the network is public.
-        assert all(("--network-kind open" in str(status(tmp_path / it.name))) == is_public for it in others)
+        for shown in (status(tmp_path / client.name) for client in others):
+            assert shown["network_kind"] == kind
+            assert ("--network-kind open" in str(shown["warnings"])) == (is_public and kind == "private")
 
 
 def test_status_names_ignored_addresses_and_a_setting_allows_them(tmp_path: Path) -> None:
