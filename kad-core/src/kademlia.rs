@@ -286,6 +286,7 @@ impl<A: Address> Kademlia<A> {
             Input::Exclude { id } => self.exclude(id),
             Input::SetJoining { is_joining } => self.set_joining(is_joining),
             Input::SetBootstrapNodes { ids } => self.set_bootstrap_nodes(ids),
+            Input::AwaitBootstrapNodes { is_waiting } => self.await_bootstrap_nodes(is_waiting),
             Input::Observed { record } => self.operations.versions.observe(&record, true, self.now),
             Input::Timeout => self.on_timeout(),
         }

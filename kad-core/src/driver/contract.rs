@@ -267,6 +267,7 @@ impl<A: Address> Checked<A> {
             | Input::SetMode { .. }
             | Input::SetJoining { .. }
             | Input::SetBootstrapNodes { .. }
+            | Input::AwaitBootstrapNodes { .. }
             | Input::Observed { .. }
             | Input::Repair
             | Input::CatchUp

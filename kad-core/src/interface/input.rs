@@ -163,6 +163,13 @@ pub enum Input<A> {
         /// Their ids, at most [`MAX_SEEDS`](crate::driver::MAX_SEEDS); `None` for a node that has never answered.
         ids: Vec<Option<NodeId>>,
     },
+    /// Reports whether the driver of a new node still dials the bootstrap nodes that have never answered.
+    /// Optional. Meanwhile the node stays a [newcomer](crate::quorum), and its reads count these nodes as
+    /// silent holders.
+    AwaitBootstrapNodes {
+        /// Whether it dials them. This should end after about a minute.
+        is_waiting: bool,
+    },
     /// The application has received a version by other means than a read, such as a watch. Later
     /// reads return no older version.
     Observed {

@@ -85,6 +85,7 @@ impl<A: Address> Kademlia<A> {
         }
 
         self.begin_catch_up();
+        self.join.was_fetch_early = self.awaited_nodes() > 0;
         let mut planner = Planner {
             table: &self.table,
             scratch: &mut self.scratch,
@@ -183,7 +184,7 @@ impl<A: Address> Kademlia<A> {
         let has_tried_all = task.has_compared_with_all() || self.catch_up.is_retrying();
         let is_complete = task.is_complete()
             && (has_tried_all || self.join.records != Records::Fetching || !task.has_completed());
-        if is_complete && !self.table.is_empty() {
+        if is_complete && !self.table.is_empty() && !self.join.was_fetch_early {
             self.join.records = Records::Fetched;
         }
 

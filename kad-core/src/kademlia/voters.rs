@@ -15,7 +15,7 @@ use crate::query::{Query, Task};
 use crate::quorum::{Reason, Vote, Voters, majority};
 use crate::routing::holders;
 use crate::slab::Handle;
-use crate::{Address, Contact, Kind, NodeId};
+use crate::{Address, Contact, Duration, Kind, NodeId};
 
 /// The progress of the first join.
 #[derive(Debug, Default)]
@@ -29,6 +29,10 @@ pub(super) struct Join {
     pub(super) is_running: bool,
     /// Whether the driver reports the join by [`Input::SetJoining`](crate::Input::SetJoining).
     is_reported_by_driver: bool,
+    /// [`Input::AwaitBootstrapNodes`](crate::Input::AwaitBootstrapNodes).
+    awaits_bootstrap_nodes: bool,
+    /// Whether the latest fetch began while the node waited for a bootstrap node.
+    pub(super) was_fetch_early: bool,
     pub(super) records: Records,
     survey: Survey,
 }
@@ -67,6 +71,22 @@ impl<A: Address> Kademlia<A> {
         ids.truncate(MAX_SEEDS);
         self.membership.bootstrap_nodes = ids.into();
         self.report_join(false);
+    }
+
+    pub(super) fn await_bootstrap_nodes(&mut self, is_waiting: bool) {
+        self.join.awaits_bootstrap_nodes = is_waiting;
+        if self.join.was_fetch_early && self.join.records == Records::Fetching {
+            self.repair_after(Duration::ZERO);
+        }
+    }
+
+    /// The bootstrap nodes that may yet turn out to be earlier holders.
+    pub(super) fn awaited_nodes(&self) -> usize {
+        if !self.join.awaits_bootstrap_nodes {
+            return 0;
+        }
+        let nodes = self.membership.bootstrap_nodes.iter();
+        nodes.filter(|id| id.is_none()).count()
     }
 
     pub(super) fn on_bootstrap_started(&mut self, seeds: &[Contact<A>]) {
@@ -206,6 +226,7 @@ impl<A: Address> Kademlia<A> {
         }
 
         voters.absence = self.absence();
+        voters.awaited = self.awaited_nodes();
         voters
     }
 

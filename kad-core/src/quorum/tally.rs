@@ -73,6 +73,8 @@ pub(crate) struct Voters {
     /// The reason to believe that other storing nodes exist, even if none of `peers` stores
     /// records.
     pub(crate) absence: Option<Reason>,
+    /// The silent bootstrap nodes for which a new node still waits.
+    pub(crate) awaited: usize,
     /// The voters in a cluster, where no other node counts.
     pub(crate) named: Option<NamedVoters>,
 }
@@ -86,6 +88,7 @@ impl Voters {
             silent_subnets: BTreeSet::new(),
             reported_size: 0,
             absence: None,
+            awaited: 0,
             named: None,
         }
     }

@@ -1,5 +1,6 @@
 //! Outside a cluster, new nodes do not deny the pairs of the earlier holders.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -83,6 +84,61 @@ fn newcomers_deny_no_pair_while_the_holders_are_silent_for_seconds() {
             network.heal();
             network.sleep(3 * MINUTE).await;
             assert_eq!(count_found(&newcomers[0]).await, PAIRS);
+        });
+    }
+}
+
+/// Starts three nodes that list each other and one of the holders, which are cut off.
+async fn start_beside_silent_holders(network: &Network, builder: &Builder) -> [Vec<Node>; 2] {
+    network.set_latency(Duration::from_millis(50)..=Duration::from_millis(50));
+    let holders = start_holders(network, builder, AccessLink::IDEAL).await;
+    network.partition(&holders);
+
+    let addresses = [0, 1, 2].map(|number| SocketAddr::from(([41, number, 0, 1], 4000)));
+    let builder = builder.clone().bootstrap(socket(&holders[0]));
+    let builder = addresses.into_iter().fold(builder, Builder::bootstrap);
+    let start = async |address| network.spawn_at(address, builder.clone()).await.unwrap();
+    [holders, join_all(addresses.map(start)).await]
+}
+
+#[test]
+fn newcomers_that_reach_only_each_other_deny_no_pair_of_a_late_bootstrap_node() {
+    for kind in [NetworkKind::Open, NetworkKind::Private] {
+        for seconds in [3, 20, 45] {
+            testing::run(seconds, async |network| {
+                let builder = Node::builder().network_kind(kind);
+                let [_holders, newcomers] = start_beside_silent_holders(&network, &builder).await;
+                let read_for = async |seconds| {
+                    let end = network.elapsed() + Duration::from_secs(seconds);
+                    while network.elapsed() < end {
+                        join_all(newcomers.iter().map(count_found)).await;
+                        network.sleep(Duration::from_millis(300)).await;
+                    }
+                };
+
+                read_for(seconds).await;
+                network.heal();
+                read_for(15).await;
+                for newcomer in &newcomers {
+                    assert_eq!(count_found(newcomer).await, PAIRS);
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn newcomers_write_without_a_dead_bootstrap_node_and_give_it_up_after_a_minute() {
+    for kind in [NetworkKind::Open, NetworkKind::Private] {
+        testing::run(1, async |network| {
+            let builder = Node::builder().network_kind(kind);
+            let [_holders, newcomers] = start_beside_silent_holders(&network, &builder).await;
+            newcomers[0].put("new", "value").await.unwrap();
+            assert!(newcomers[1].get("new").await.unwrap().is_some());
+            assert!(newcomers[1].get("missing").await.is_err());
+
+            network.sleep(MINUTE + Duration::from_secs(10)).await;
+            assert!(newcomers[1].get("missing").await.unwrap().is_none());
         });
     }
 }

@@ -183,7 +183,7 @@ impl<A: Address> FindValueTask<A> {
         }
 
         let earlier = self.tally(lookup, Evidence::Earlier);
-        let late = lookup.unanswered_subnets(holders::reach(self.policy.k));
+        let late = lookup.unanswered_subnets(holders::reach(self.policy.k)) + self.voters.awaited;
         if decide(&earlier, Goal::CountNewcomers { late }).is_met() {
             all
         } else {

@@ -13,7 +13,7 @@ use super::Builder;
 use super::local_network::LocalNetwork;
 use crate::connectivity::duplicate::{self, Conflict};
 use crate::connectivity::join::{
-    BootstrapNodes, Joiner, ReachabilityCheck, greet_at_reassigned_addresses,
+    BootstrapNodes, Joiner, ReachabilityCheck, greet_at_reassigned_addresses, wait_for_latecomers,
 };
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search};
@@ -105,6 +105,10 @@ impl Connectivity<'_> {
         let greeting =
             greet_at_reassigned_addresses(events, bootstrap.clone(), self.recent_contacts.clone());
         self.tasks.spawn("reassigned addresses", greeting);
+        if !bootstrap.peers.is_empty() && self.recent_contacts.latest_first().is_empty() {
+            let waiting = wait_for_latecomers(bootstrap.clone(), state.subscribe());
+            self.tasks.spawn_finite("silent bootstrap nodes", waiting);
+        }
 
         let joiner = Joiner {
             asks_for_kind: !self.config.knows_network_kind,

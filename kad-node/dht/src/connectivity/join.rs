@@ -2,6 +2,7 @@
 //! network.
 
 mod bootstrap_nodes;
+mod latecomers;
 pub(super) mod partition;
 mod reachability_check;
 mod reassigned;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::bootstrap_nodes::BootstrapNodes;
 use self::bootstrap_nodes::Round;
+pub(crate) use self::latecomers::wait_for_latecomers;
 use self::partition::{PARTITION_CHECK_INTERVAL, check_for_partition};
 use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
 pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};

@@ -107,11 +107,32 @@ impl BootstrapNodes {
         result
     }
 
-    /// Passes the ids to the state machine, which is not alone while one of these nodes is missing.
-    async fn report(&self) {
+    /// Whether a node has never answered.
+    pub(super) fn is_any_silent(&self) -> bool {
+        self.nodes().contains(&None)
+    }
+
+    /// The present addresses at which no node has answered yet.
+    pub(super) async fn silent_targets(&self) -> Vec<Target> {
+        let mut targets = self.targets().await;
+        let ids = self.ids.lock();
+        let id_at = |target: &Target| *ids.get(&target.index)?.get(&target.socket)?;
+        targets.retain(|target| id_at(target).is_none());
+        targets
+    }
+
+    fn nodes(&self) -> Vec<Option<NodeId>> {
         let of_peer = |index| nodes_of_name(self.ids.lock().entry(index).or_default());
-        let ids = (0..self.peers.len()).flat_map(of_peer).collect();
-        let input = Input::SetBootstrapNodes { ids };
+        (0..self.peers.len()).flat_map(of_peer).collect()
+    }
+
+    /// Passes the ids to the state machine, which is not alone while one of these nodes is missing.
+    pub(super) async fn report(&self) {
+        let ids = self.nodes();
+        self.feed(Input::SetBootstrapNodes { ids }).await;
+    }
+
+    pub(super) async fn feed(&self, input: Input<NodeAddress>) {
         // The next query notices a driver that has stopped.
         let _ = self.engine.send(DriverCommand::Input(input)).await;
     }
