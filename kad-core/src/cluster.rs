@@ -2,7 +2,8 @@
 //!
 //! A cluster has a *roster*: a versioned list of its machines, which changes only by agreement of a
 //! majority. The *voters* of the roster hold the records, and only their answers count for a quorum. The
-//! other machines are *learners*. The cluster looks after its roster by itself:
+//! other machines are *learners*. Clients are not listed, and neither are nodes without a disk beside nodes with one.
+//! The cluster looks after its roster by itself:
 //!
 //! | event | change |
 //! |---|---|
@@ -12,7 +13,14 @@
 //! | a store is lost, or restored from a backup | The node is a new machine, which replaces its former self. |
 //! | a machine leaves or is [forgotten](crate::Input::Forget) | It is removed. |
 //!
-//! A driver has no duties beyond its [`StoreOp`]s, in which the state machine saves the roster.
+//! The state machine saves the roster by [`StoreOp`]s, so a driver has few duties:
+//!
+//! - It keeps the key and the store of the node.
+//! - The roster has no addresses. So the driver saves [`storing_nodes`](crate::Kademlia::storing_nodes) after each
+//!   [`Event::StoringNodesChanged`], and passes them to [`with_storing_nodes`](crate::Kademlia::with_storing_nodes) at the next start.
+//! - It [bootstraps](crate::Command::Bootstrap) each node at each start, and sets [`Config::founders`]. Otherwise a first
+//!   node that has lost its store founds a second cluster.
+//!
 //! [`Kademlia::roster`](crate::Kademlia::roster) shows the roster, and
 //! [`Input::Recover`](crate::Input::Recover) continues after the loss of a majority.
 //!
@@ -26,6 +34,8 @@
 //! | `peers.rs`, `exchange.rs` | what is known about each peer; the messages |
 //! | `founding.rs` | the first roster |
 //! | `changes.rs`, `copying.rs` | proposing changes; the copy of a new voter |
+//! | `leaving.rs` | whether a node may leave, also outside a cluster |
+//! | `scan.rs`, `tombstones.rs` | a scan of the pairs of all machines; a drop of tombstones |
 //! | `drops.rs`, `sweep.rs` | stores that have missed a drop of tombstones |
 //! | `status.rs` | the roster as applications see it |
 
@@ -35,9 +45,12 @@ mod disk;
 mod drops;
 mod exchange;
 mod founding;
+pub mod leaving;
 mod peers;
+pub mod scan;
 mod status;
 mod sweep;
+pub mod tombstones;
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::Arc;

@@ -144,6 +144,48 @@ impl<A> RosterStatus<A> {
     }
 }
 
+#[cfg(test)]
+impl RosterStatus<()> {
+    /// A settled cluster whose voters all answer, as one of them sees it.
+    pub(super) fn of_voters(count: usize) -> Self {
+        let voter = |number: usize| crate::quorum::Voter {
+            machine: Machine {
+                id: NodeId::from_limbs([number as u64 + 1; 4]),
+                incarnation: 0,
+            },
+            classes: [ReplicaClass::KeyValue].into(),
+        };
+        let voters = VoterSet::new((0..count).map(voter).collect()).unwrap();
+        let status = |machine: Machine| MachineStatus {
+            id: machine.id,
+            address: None,
+            role: MachineRole::Voter,
+            is_answering: true,
+            is_confirmed: true,
+            is_leaving: false,
+            absence: Duration::ZERO,
+            machine,
+        };
+        Self {
+            deployment: Some(DeploymentId(1)),
+            version: 0,
+            machines: voters.machines().map(status).collect(),
+            role: Some(MachineRole::Voter),
+            is_candidate: true,
+            has_left: false,
+            is_settled: true,
+            has_majority: true,
+            is_recovering: false,
+            missing_founders: 0,
+            unaware_of_drop: 0,
+            is_outdated: false,
+            other_clusters: Vec::new(),
+            roster: Roster::first(DeploymentId(1), voters).ok(),
+            k: 20,
+        }
+    }
+}
+
 impl<A: Address> Cluster<A> {
     pub(crate) fn status(&self) -> RosterStatus<A> {
         let roster = self.roster.as_ref();

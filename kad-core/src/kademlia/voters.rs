@@ -251,6 +251,16 @@ impl<A: Address> Kademlia<A> {
         !self.has_storing_contact() && self.absence().is_some()
     }
 
+    /// Whether all other storing nodes have stopped or left in order, or there were none.
+    #[must_use]
+    pub fn is_last_node(&self) -> bool {
+        if let Some(roster) = self.roster() {
+            let mut voters = roster.machines.iter().filter(|voter| voter.role.has_vote());
+            return voters.all(|voter| voter.is_leaving);
+        }
+        !self.has_storing_contact() && self.absence().is_none()
+    }
+
     pub(super) fn has_storing_contact(&self) -> bool {
         self.table.contacts().any(|entry| entry.stores)
     }

@@ -44,7 +44,7 @@ pub enum Change {
 
 impl Roster {
     /// The first roster of a cluster.
-    pub(super) fn first(deployment: DeploymentId, voters: VoterSet) -> Result<Self, InvalidChange> {
+    pub(crate) fn first(deployment: DeploymentId, voters: VoterSet) -> Result<Self, InvalidChange> {
         let roster = Self {
             stamp: Stamp {
                 deployment,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, Either, maybe_done, select};
 use futures::stream::FuturesUnordered;
+use kad_core::cluster::leaving::{NextRepair, Repairs};
 use kad_core::protocol::Space;
 use kad_core::{Command, Contact, Input, Kademlia, QueryError};
 use tokio::time::{sleep, timeout};
@@ -23,11 +24,8 @@ use crate::{NodeAddress, NodeError};
 /// The time limit of a handover. Docker kills a process 10 s after SIGTERM.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// The pause after a repair that has left records behind, as a peer may have been busy.
+/// The pause before silent contacts are asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// Such repairs in a row, without a sent replica, after which the handover ends.
-const IDLE_ATTEMPTS: u32 = 3;
 
 /// The result of the handover in a [shutdown](Node::shutdown).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +75,7 @@ impl Node {
         // Without a count, `lost` shows any failure.
         let _ = timeout(HANDOVER_TIMEOUT, self.reach_majority(&mut lost)).await;
 
-        let was_last_node = engine.inspect(is_last_node).await?;
+        let was_last_node = engine.inspect(Kademlia::is_last_node).await?;
         if self.inner.storage.stats().records == 0 {
             lost = Some(0);
         }
@@ -187,38 +185,26 @@ impl Node {
         }
     }
 
-    /// Repairs until a repair has nothing to send, as each repair may meet further nodes. Keeps the
-    /// latest count in `lost`, and returns the number of replicas that were sent.
+    /// Repairs until the records have their replicas, or no node takes them. Keeps the latest count in
+    /// `lost`, and returns the number of replicas that were sent.
     async fn send_records(&self, lost: &mut Option<u64>) -> Result<u64, NodeError> {
         // An empty write returns once the records that this node has accepted are visible.
         self.inner.storage.remove(Vec::new()).await?;
 
         let mut sent = 0;
-        let mut idle_attempts = 0;
-        while idle_attempts < IDLE_ATTEMPTS {
+        let mut repairs = Repairs::of_stopping_node();
+        loop {
             let repaired = self.repair().await?;
             sent += repaired.census.map_or(0, |census| census.sent);
             let census = repaired.census.filter(|_| repaired.is_complete);
             *lost = census.map(|census| census.only_here).or(*lost);
 
-            let is_alone = self.inner.engine.inspect(is_last_node).await?;
-            match census {
-                Some(census) if census.sent > 0 => idle_attempts = 0,
-                Some(census) if census.under_replicated == 0 || is_alone => break,
-                _ => {
-                    idle_attempts += 1;
-                    sleep(RETRY_DELAY * idle_attempts.pow(2)).await;
-                }
+            let is_alone = self.inner.engine.inspect(Kademlia::is_last_node).await?;
+            let is_hopeless = is_alone && census.is_some_and(|census| census.sent == 0);
+            match repairs.on_repaired(repaired) {
+                Ok(NextRepair::After(pause)) if !is_hopeless => sleep(pause).await,
+                _ => return Ok(sent),
             }
         }
-        Ok(sent)
     }
-}
-
-fn is_last_node(machine: &Kademlia<NodeAddress>) -> bool {
-    if let Some(roster) = machine.roster() {
-        let mut voters = roster.machines.iter().filter(|voter| voter.role.has_vote());
-        return voters.all(|voter| voter.is_leaving);
-    }
-    !machine.table().contacts().any(|entry| entry.stores) && !machine.is_cut_off()
 }

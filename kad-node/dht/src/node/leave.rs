@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use kad_core::cluster::MachineStatus;
+use kad_core::cluster::leaving::{NextRepair, Obstacle, Repairs, Resignation, check_space};
 use kad_core::outcome::ReplicaCensus;
 use kad_core::protocol::Space;
 use kad_core::record::ReplicaClass;
@@ -17,19 +18,13 @@ use kad_net::quic::NodeAddress;
 use kad_store::{MAX_PAGE_RECORDS, Reader, Scan, StoreError};
 
 use super::holders::{HolderCount, HolderCounter};
-use super::roster::{CHANGE_TIMEOUT, can_go_on_without, count_remaining};
+use super::roster::CHANGE_TIMEOUT;
 use super::{Node, PutOptions, Roster};
 use crate::NodeError;
 use crate::engine::holdings::Check;
 
 /// The interval at which the progress of leaving is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Repairs in a row that may send nothing before leaving fails: a peer may be busy, or restarting.
-const IDLE_ATTEMPTS: u32 = 3;
-
-/// The delay after such a repair.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Requests to read replicas that each other holder gets at a time.
 const PARALLEL_READS: usize = 8;
@@ -98,6 +93,29 @@ pub enum LeaveError {
     /// The node has stopped, or its store fails.
     #[error(transparent)]
     Node(#[from] NodeError),
+}
+
+impl From<Obstacle> for LeaveError {
+    fn from(obstacle: Obstacle) -> Self {
+        match obstacle {
+            Obstacle::NoOtherNode { records } => Self::NoOtherNode { records },
+            Obstacle::NoSpace {
+                records,
+                needed,
+                free,
+            } => Self::NoSpace {
+                records,
+                needed,
+                free,
+            },
+            Obstacle::MajorityAbsent { absent, remaining } => {
+                Self::MajorityAbsent { absent, remaining }
+            }
+            Obstacle::VotersCannotCopy => Self::VotersCannotCopy,
+            Obstacle::NotTaken(Some(census)) => Self::NotTaken(census),
+            Obstacle::NotTaken(None) => Self::Node(QueryError::Incomplete.into()),
+        }
+    }
 }
 
 /// Why a node could not be forgotten.
@@ -195,10 +213,8 @@ impl Cluster<'_> {
         self.check_space_for(before.only_here).await?;
         self.give_up_vote().await?;
 
-        // Repair until no record is under-replicated. Give up after several consecutive repairs
-        // that send nothing.
         let total = before.under_replicated;
-        let mut idle_attempts = 0;
+        let mut repairs = Repairs::of_leaving_node();
         let mut census = loop {
             let mut repair = pin!(self.node.repair());
             let repaired = loop {
@@ -214,17 +230,9 @@ impl Cluster<'_> {
                 }
             };
 
-            match repaired.census {
-                Some(census) if repaired.is_complete && census.under_replicated == 0 => {
-                    break census;
-                }
-                Some(census) if census.sent > 0 => idle_attempts = 0,
-                _ if idle_attempts < IDLE_ATTEMPTS => {
-                    idle_attempts += 1;
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                Some(census) => return Err(LeaveError::NotTaken(census)),
-                None => return Err(NodeError::from(QueryError::Incomplete).into()),
+            match repairs.on_repaired(repaired)? {
+                NextRepair::After(pause) => tokio::time::sleep(pause).await,
+                NextRepair::Done(census) => break census,
             }
         };
 
@@ -247,42 +255,21 @@ impl Cluster<'_> {
         Ok(census)
     }
 
-    /// Waits until the roster of a cluster no longer lists this node. The last machine of a cluster keeps
-    /// its vote, and can leave only without records.
+    /// Waits until the other voters of a cluster have taken over.
     async fn give_up_vote(self) -> Result<(), LeaveError> {
-        let id = self.node.id();
-        let check = |roster: Option<Roster>| match roster {
-            Some(roster) if roster.role.is_some() && !can_go_on_without(id, &roster) => {
-                let (absent, remaining) = count_remaining(id, &roster);
-                let is_other_voter =
-                    |machine: &MachineStatus<_>| machine.id != id && machine.role.has_vote();
-                match self.node.inner.storage.stats().records {
-                    1.. if remaining > 0 => Err(LeaveError::MajorityAbsent { absent, remaining }),
-                    // All voters leave.
-                    records @ 1.. if roster.machines.iter().any(is_other_voter) => {
-                        Err(LeaveError::NoOtherNode { records })
-                    }
-                    _ => Ok(true),
-                }
-            }
-            roster => Ok(roster.is_none_or(|roster| roster.role.is_none())),
-        };
-        check(self.node.refresh_roster().await?)?;
+        let records = || self.node.inner.storage.stats().records;
+        let mut resignation = Resignation::new(self.node.id());
 
-        // A change that is not even in progress waits for voters that cannot copy their records.
-        let mut idle_attempts = 0;
-        loop {
-            let roster = self.node.leave_roster(CHANGE_TIMEOUT).await?;
-            let is_changing = roster.as_ref().is_some_and(Roster::is_changing);
-            if check(roster)? {
-                return Ok(());
-            }
-
-            idle_attempts += u32::from(!is_changing);
-            if idle_attempts >= IDLE_ATTEMPTS {
-                return Err(LeaveError::VotersCannotCopy);
+        // The other voters are not asked for a change that cannot end.
+        if let Some(roster) = self.node.refresh_roster().await? {
+            resignation.is_done(&roster, records())?;
+        }
+        while let Some(roster) = self.node.leave_roster(CHANGE_TIMEOUT).await? {
+            if resignation.on_waited(&roster, records())? {
+                break;
             }
         }
+        Ok(())
     }
 
     /// Like [`leave`](Self::leave), but checks nothing and hands nothing over. Records that only this
@@ -451,22 +438,10 @@ impl Cluster<'_> {
                 .map(|contact| self.node.diagnostics().space(contact)),
         )
         .await;
-        let free = spaces
-            .iter()
-            .flatten()
-            .map(|space| space.free)
-            .reduce(u64::saturating_add);
-        let storage = self.node.diagnostics().stats().await?.storage;
-        let needed = records.saturating_mul(storage.bytes / storage.records.max(1));
-        match free {
-            None => Err(LeaveError::NoOtherNode { records }),
-            Some(free) if free < needed => Err(LeaveError::NoSpace {
-                records,
-                needed,
-                free,
-            }),
-            Some(_) => Ok(()),
-        }
+        let free = spaces.into_iter().flatten().map(|space| space.free);
+        let storage = self.node.inner.storage.stats();
+        let record_bytes = storage.bytes / storage.records.max(1);
+        Ok(check_space(records, record_bytes, free)?)
     }
 
     /// Notifies the other storing nodes that a node is gone, and returns the number that answered.

@@ -13,17 +13,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{BoxStream, Stream, StreamExt as _, TryStreamExt as _};
+use kad_core::cluster::scan::{Step, Unanswered};
+use kad_core::cluster::tombstones::TombstoneDrop;
 use kad_core::record::CLOCK_TOLERANCE;
-use kad_core::{QueryError, UnixTime};
+use kad_core::{Input, QueryError, UnixTime};
 
 pub use self::import::{FailedLine, ImportError, Imported, LineError, MAX_FAILED_LINES};
-use self::machines::{ClusterKeys, Machines};
-use crate::engine::pairs::Visit;
+use self::machines::Caller;
+use super::Roster;
 use crate::{Node, NodeError, Pair};
 
-/// The passes that drop tombstones. A concurrent repair may copy tombstones to a node that has just
-/// dropped them.
-const MAX_DROP_PASSES: usize = 3;
+/// The pause between two announcements of a drop.
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The announcements after which a drop fails, unless each voter has saved it.
+const MAX_ANNOUNCEMENTS: usize = 100;
 
 /// The peers whose clocks are read before pairs are discarded for their age.
 const CHECKED_CLOCKS: usize = 8;
@@ -128,6 +132,15 @@ pub enum PairsError {
     Node(#[from] NodeError),
 }
 
+impl From<Unanswered> for PairsError {
+    fn from(unanswered: Unanswered) -> Self {
+        Self::Unanswered {
+            answering: unanswered.answering,
+            nodes: unanswered.machines,
+        }
+    }
+}
+
 impl Node {
     /// Lists, exports and imports key-value pairs, and drops their tombstones.
     #[must_use]
@@ -213,34 +226,42 @@ impl Pairs<'_> {
         if self.scope().await? != Scope::Cluster {
             return Err(PairsError::NotACluster);
         }
-        let mut machines = Machines::find(self.node).await?;
+        let (caller, machines) = Caller::find(self.node.clone()).await?;
         machines.check_all_answer()?;
-
         self.check_clock().await?;
-        machines.announce_drop(self.node).await?;
 
-        let before = self.node.now() - age;
-        let mut replicas = 0;
-        let mut kept = 0;
-        for _ in 0..MAX_DROP_PASSES {
-            let mut ended = ClusterKeys::new(self.node.clone(), machines, Visit::Ended { before });
-            let pass = drop_all(&mut ended, before).await?;
-            machines = ended.machines;
-            replicas += pass.replicas;
-            kept = pass.kept;
-            if pass.replicas == 0 {
-                break;
+        let announced = self.announce_drop().await?;
+        let mut drop = TombstoneDrop::new(machines, &announced, self.node.now() - age)?;
+        let dropped = loop {
+            match drop.advance()? {
+                Step::Ask(round) => drop.on_answers(caller.ask(round).await),
+                Step::Ready(dropped) => break dropped,
             }
-        }
+        };
 
-        machines.check_all_answer()?;
-        if kept > 0 {
-            return Err(PairsError::NotRepaired { kept });
+        if dropped.kept > 0 {
+            return Err(PairsError::NotRepaired { kept: dropped.kept });
         }
         Ok(Dropped {
-            replicas,
-            nodes: machines.nodes,
+            replicas: dropped.replicas,
+            nodes: dropped.machines,
         })
+    }
+
+    /// Announces a drop of tombstones. Returns the roster once all voters have saved the drop, or after
+    /// the last announcement.
+    async fn announce_drop(self) -> Result<Roster, PairsError> {
+        self.node.inner.engine.feed(Input::AnnounceDrop).await?;
+        let mut announcements = 0;
+        loop {
+            let roster = self.node.refresh_roster().await?;
+            let roster = roster.ok_or(PairsError::NotACluster)?;
+            announcements += 1;
+            if roster.unaware_of_drop == 0 || announcements == MAX_ANNOUNCEMENTS {
+                return Ok(roster);
+            }
+            tokio::time::sleep(ANNOUNCEMENT_INTERVAL).await;
+        }
     }
 
     /// Fails if this node's clock is ahead of the clocks of most answering peers, as pairs would
@@ -283,37 +304,6 @@ impl Pairs<'_> {
         } else {
             Err(PairsError::UnknownNetworkKind)
         }
-    }
-}
-
-/// What one pass over the tombstones has done.
-#[derive(Default)]
-struct DropPass {
-    replicas: u64,
-    kept: u64,
-}
-
-/// Drops each of these keys on all nodes, unless a node still has a value for it.
-async fn drop_all(ended: &mut ClusterKeys, before: UnixTime) -> Result<DropPass, PairsError> {
-    let mut pass = DropPass::default();
-    loop {
-        let mut keys = ended.next().await?;
-        if keys.is_empty() {
-            return Ok(pass);
-        }
-
-        let check = Visit::Check {
-            before,
-            keys: keys.clone(),
-        };
-        let with_value = ended.machines.ask_all(&ended.node, &check).await?;
-        pass.kept += keys.extract_if(.., |key| with_value.contains(key)).count() as u64;
-
-        let dropped = ended
-            .machines
-            .ask_all(&ended.node, &Visit::Drop { before, keys })
-            .await?;
-        pass.replicas += dropped.len() as u64;
     }
 }
 

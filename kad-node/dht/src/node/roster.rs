@@ -167,23 +167,8 @@ impl Node {
         let id = self.id();
         self.inner.engine.feed(Input::Forget { id }).await?;
         self.wait_for_roster(limit, move |roster| {
-            roster.role.is_none() || !can_go_on_without(id, roster)
+            roster.role.is_none() || !roster.can_go_on_without(id)
         })
         .await
     }
-}
-
-/// Whether a majority of the voters answers, and most of the machines that would remain answer too.
-pub(super) fn can_go_on_without(id: NodeId, roster: &Roster) -> bool {
-    let (absent, remaining) = count_remaining(id, roster);
-    roster.has_majority && 2 * absent < remaining
-}
-
-/// The absent voters, and all voters and running learners, without those that leave.
-pub(super) fn count_remaining(id: NodeId, roster: &Roster) -> (usize, usize) {
-    let remaining = roster.machines.iter().filter(|machine| {
-        machine.id != id && !machine.is_leaving && (machine.role.has_vote() || machine.is_answering)
-    });
-    let absent = remaining.clone().filter(|machine| !machine.is_answering);
-    (absent.count(), remaining.count())
 }

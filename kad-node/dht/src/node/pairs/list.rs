@@ -4,40 +4,42 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_core::cluster::scan::{KeyScan, Page, Visit};
 use kad_core::outcome::QueryStats;
 use kad_core::quorum::Reason;
 use kad_core::record::{CLOCK_TOLERANCE, Slot, reissue};
 use kad_core::{Key, Kind, QueryError, Read, UnixTime};
 use kad_store::StoreError;
 
-use super::machines::{ClusterKeys, Machines};
+use super::machines::Caller;
 use super::{ListedPair, PairsError};
-use crate::engine::pairs::{Page, PairsServer, Visit};
+use crate::engine::pairs::PairsServer;
 use crate::node::signed::NewestVersion;
 use crate::{Node, NodeError, Pair};
 
 type Items = BoxStream<'static, Result<ListedPair, PairsError>>;
 
 pub(super) async fn of_cluster(node: Node, prefix: Bytes) -> Result<Items, PairsError> {
-    let mut machines = Machines::find(&node).await?;
+    let (caller, machines) = Caller::find(node).await?;
     machines.check_coverage()?;
 
-    let keys = ClusterKeys::new(
-        node,
-        machines,
-        Visit::List {
-            prefix: prefix.clone(),
-        },
-    );
-    let batches = stream::try_unfold(keys, |mut keys| async move {
-        let batch = keys.next().await?;
+    let visit = Visit::List {
+        prefix: prefix.clone(),
+    };
+    let scan = KeyScan::new(machines, visit);
+    let batches = stream::try_unfold((caller, scan), |(caller, mut scan)| async move {
+        let batch = caller.next_keys(&mut scan).await?;
         if batch.is_empty() {
             return Ok::<_, PairsError>(None);
         }
-        let reads = Vec::from_iter(batch.into_iter().map(|key| read_confirmed(&keys.node, key)));
+        let reads = Vec::from_iter(
+            batch
+                .into_iter()
+                .map(|key| read_confirmed(&caller.node, key)),
+        );
         let pairs = join_all(reads).await.into_iter();
         let pairs = pairs.filter_map(|pair| pair.map_err(PairsError::from).transpose());
-        Ok(Some((stream::iter(pairs), keys)))
+        Ok(Some((stream::iter(pairs), (caller, scan))))
     });
 
     // A holder cannot check the prefix of a damaged replica.
