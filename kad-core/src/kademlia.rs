@@ -7,6 +7,7 @@
 //! | `operations.rs`, `batches.rs`, `voters.rs` | how puts and gets run; which nodes count for their quorums |
 //! | `queries.rs`, `lookups.rs` | how a query starts, advances and ends; the parameters of its lookup |
 //! | `requests.rs`, `timeouts.rs`, `dial_limits.rs` | requests to peers; late responses; which contacts may be dialled |
+//! | `delay_ledger.rs` | the subnets that have delayed recent queries |
 //! | `slow_holders.rs` | the time that one subnet may take of a large or bulk write |
 //! | `slow_subnets.rs` | the time that one subnet may take of a query |
 //! | `contacts.rs` | which peers enter and leave the routing table |
@@ -26,6 +27,7 @@ mod catch_up;
 mod clocks;
 mod cluster;
 mod contacts;
+mod delay_ledger;
 mod dial_limits;
 mod lookups;
 mod maintenance;
@@ -53,10 +55,10 @@ use alloc::vec::Vec;
 use core::mem;
 
 use self::catch_up::CatchUp;
+use self::delay_ledger::DelayLedger;
 use self::dial_limits::Dials;
 use self::network_kind::OtherKinds;
 use self::operations::Operations;
-use self::slow_subnets::RecentDelays;
 use self::store::PendingStoreOp;
 use self::timers::{Timer, Timers};
 use self::voters::Join;
@@ -116,7 +118,7 @@ pub struct Kademlia<A> {
     deadline: Option<Instant>,
     timeouts: TimeoutEstimator,
     /// `None` until a subnet has been slow.
-    recent_delays: Option<Box<RecentDelays>>,
+    delay_ledger: Option<Box<DelayLedger>>,
     /// When a request that was queued for the uplink of this node last got through.
     uplink_progress: Instant,
     /// The time until which small requests may have to wait behind large requests.
@@ -184,7 +186,7 @@ impl<A: Address> Kademlia<A> {
             forwarding: None,
             write_limits: WriteLimits::new(REWRITE_BURST, config.tuning.rewrite_interval),
             clocks: Clocks::new(now.monotonic),
-            recent_delays: None,
+            delay_ledger: None,
             other_kinds: None,
             #[cfg(feature = "tracing")]
             spans: None,

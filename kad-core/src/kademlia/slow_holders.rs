@@ -13,10 +13,10 @@
 //!   unresponsive peer. Once the budget is spent, its replicas go to the next closest nodes for up
 //!   to a minute, unless the subnet is needed for a quorum.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Kademlia;
+use super::delay_ledger::{Estimate, Role};
 use crate::lookup::{CHECK_INTERVAL, MIN_ALLOWANCE};
 use crate::protocol::message::{Request, Response};
 use crate::query::requests::{PendingRequest, RequestEnd, RequestKind, RequestState};
@@ -24,7 +24,7 @@ use crate::query::{Query, Upload};
 use crate::replication::OFFER_THRESHOLD;
 use crate::replication::replicas::FETCHES_PER_SOURCE;
 use crate::slab::Handle;
-use crate::{Address, Contact, Duration, Instant, Kind, Verdict};
+use crate::{Address, Contact, Duration, Kind, Verdict};
 
 /// How long an upload waits for a source or a straggler before suspecting it. Concurrent uploads
 /// can queue for 1 s even at an honest holder.
@@ -33,78 +33,9 @@ const UPLOAD_ALLOWANCE: Duration = Duration::from_millis(1200);
 /// The minimum rate at which a holder is expected to fetch, in bytes per second (200 kbit/s).
 const MIN_FETCH_RATE: u64 = 25_000;
 
-/// How long a slow source or a straggler is remembered.
-const MEMORY_DURATION: Duration = Duration::from_secs(60);
-
-/// The maximum number of stragglers to track. Uploads keep waiting for any additional stragglers.
-const MAX_STRAGGLERS: usize = 32;
-
-/// The subnets that have delayed recent uploads.
-#[derive(Debug, Default)]
-pub(super) struct SlowHolders {
-    slowest_source: Option<SlowSource>,
-    /// The source of the latest slow read.
-    slow_read: Option<u64>,
-    stragglers: BTreeMap<u64, Straggler>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct SlowSource {
-    subnet: u64,
-    elapsed: Duration,
-    expiry: Instant,
-}
-
-#[derive(Debug)]
-struct Straggler {
-    /// The budget spent so far: one `UPLOAD_ALLOWANCE`, plus the time during which at least one
-    /// upload was waiting for this subnet beyond its allowance.
-    waited: Duration,
-    counted_until: Instant,
-    expiry: Instant,
-}
-
-impl SlowHolders {
-    fn slowest_source(&self, now: Instant) -> Option<SlowSource> {
-        self.slowest_source.filter(|source| now < source.expiry)
-    }
-
-    fn on_slow_source(&mut self, subnet: u64, elapsed: Duration, now: Instant) {
-        let slowest = self.slowest_source(now);
-        if slowest.is_none_or(|slowest| elapsed > slowest.elapsed) {
-            self.slowest_source = Some(SlowSource {
-                subnet,
-                elapsed,
-                expiry: now + MEMORY_DURATION,
-            });
-        }
-    }
-
-    /// Charges a subnet for keeping an upload waiting beyond its allowance.
-    fn on_straggling(&mut self, subnet: u64, now: Instant) {
-        self.stragglers.retain(|_, known| now < known.expiry);
-        if self.stragglers.len() == MAX_STRAGGLERS && !self.stragglers.contains_key(&subnet) {
-            return;
-        }
-
-        let straggler = self.stragglers.entry(subnet).or_insert(Straggler {
-            waited: UPLOAD_ALLOWANCE,
-            counted_until: now,
-            expiry: now + MEMORY_DURATION,
-        });
-        straggler.waited += now.since(straggler.counted_until).min(CHECK_INTERVAL);
-        straggler.counted_until = now;
-    }
-}
-
 impl<A: Address> Kademlia<A> {
-    fn slow_holders(&mut self) -> &mut SlowHolders {
-        &mut self.recent_delays.get_or_insert_default().holders
-    }
-
     pub(super) fn slowest_source(&self) -> Option<u64> {
-        let holders = &self.recent_delays.as_ref()?.holders;
-        Some(holders.slowest_source(self.now.monotonic)?.subnet)
+        self.overdrawn_subnets(Role::Source).next()
     }
 
     /// Whether the duration of a large read should feed into the deadlines of later large reads.
@@ -112,11 +43,14 @@ impl<A: Address> Kademlia<A> {
     /// If one subnet serves several slow reads in a row, only the first counts. Otherwise the
     /// subnet could keep raising the deadline by answering a little later each time.
     pub(super) fn is_large_read_sample(&mut self, request: &PendingRequest<A>) -> bool {
-        if request.source.is_none() || self.now.monotonic.since(request.sent) <= MIN_ALLOWANCE {
+        let is_slow = self.now.monotonic.since(request.sent) > MIN_ALLOWANCE;
+        let Some(subnet) = request.source.filter(|_| is_slow) else {
             return true;
-        }
+        };
 
-        let previous = core::mem::replace(&mut self.slow_holders().slow_read, request.source);
+        let previous = self
+            .delay_ledger()
+            .note_slow_sample(Estimate::LargeRead, subnet);
         previous != request.source || !self.can_do_without([], |peer| peer.subnet() == previous)
     }
 
@@ -186,7 +120,7 @@ impl<A: Address> Kademlia<A> {
         }
 
         if elapsed > MIN_ALLOWANCE {
-            self.slow_holders().on_slow_source(subnet, elapsed, now);
+            self.charge(subnet, Role::Source, elapsed);
         }
     }
 
@@ -218,7 +152,7 @@ impl<A: Address> Kademlia<A> {
 
         for (pending, subnet) in Vec::from_iter(blamed) {
             let waited = now.since(self.requests[pending].sent);
-            self.slow_holders().on_slow_source(subnet, waited, now);
+            self.charge(subnet, Role::Source, waited);
 
             let request = &self.requests[pending];
             if let RequestKind::Offer { entries, .. } = request.kind {
@@ -272,19 +206,6 @@ impl<A: Address> Kademlia<A> {
         debug_assert!(result.is_ok(), "the verdicts match the OFFER");
     }
 
-    /// The subnets that have spent their time budget as stragglers.
-    pub(super) fn dropped_stragglers(&self) -> impl Iterator<Item = u64> {
-        let is_dropped = |straggler: &Straggler| {
-            straggler.waited >= self.config.tuning.timeouts.store_floor
-                && self.now.monotonic < straggler.expiry
-        };
-        self.recent_delays
-            .iter()
-            .flat_map(|recent| &recent.holders.stragglers)
-            .filter(move |(_, straggler)| is_dropped(straggler))
-            .map(|(&subnet, _)| subnet)
-    }
-
     /// Lets an upload continue without a straggler that has spent its time budget.
     pub(super) fn drop_straggler(&mut self, handle: Handle) {
         let now = self.now.monotonic;
@@ -302,10 +223,12 @@ impl<A: Address> Kademlia<A> {
         // long as the other subnets.
         let elapsed = now.since(self.queries[handle].started);
         if waited > UPLOAD_ALLOWANCE.max(elapsed / 2) {
-            self.slow_holders().on_straggling(subnet, now);
+            self.charge(subnet, Role::Straggler, UPLOAD_ALLOWANCE);
         }
 
-        if self.dropped_stragglers().all(|dropped| dropped != subnet)
+        if self
+            .overdrawn_subnets(Role::Straggler)
+            .all(|dropped| dropped != subnet)
             || !self.can_do_without([], |peer| peer.subnet() == straggler)
         {
             return;

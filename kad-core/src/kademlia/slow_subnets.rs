@@ -13,32 +13,37 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::slow_holders::SlowHolders;
+use super::delay_ledger::{DelayLedger, Estimate, Role};
 use super::timers::Timer;
-use crate::limits::source::Source;
 use crate::lookup::{CHECK_INTERVAL, Delays, Lookup, MIN_LATE_PEERS, SlowSubnets};
 use crate::network::FaultDomain;
 use crate::query::Query;
 use crate::query::requests::{Deadlines, PendingRequest, RequestEnd, RequestState};
 use crate::routing::holders::{self, MIN_VOTING_SUBNETS};
 use crate::slab::Handle;
-use crate::{Address, Contact, Duration, Instant};
-
-/// How long all lookups ignore referrals from a subnet that has returned made-up contacts. An
-/// operation runs several queries, and each would otherwise suffer the same delay.
-const DISTRUST_DURATION: Duration = Duration::from_secs(30);
-
-/// What a node remembers of slow subnets beyond one query.
-#[derive(Debug, Default)]
-pub(super) struct RecentDelays {
-    /// The subnet of the latest slow response.
-    responder: Source,
-    /// The latest subnet to return made-up contacts, and until when lookups ignore its referrals.
-    referrer: Option<(u64, Instant)>,
-    pub(super) holders: SlowHolders,
-}
+use crate::{Address, Contact, Duration};
 
 impl<A: Address> Kademlia<A> {
+    pub(super) fn delay_ledger(&mut self) -> &mut DelayLedger {
+        self.delay_ledger.get_or_insert_default()
+    }
+
+    pub(super) fn charge(&mut self, subnet: u64, role: Role, time: Duration) {
+        let now = self.now.monotonic;
+        self.delay_ledger().charge(subnet, role, time, now);
+    }
+
+    /// The subnets that have spent their budget in a role. Only a straggler has any budget: the timeout
+    /// for one unresponsive peer.
+    pub(super) fn overdrawn_subnets(&self, role: Role) -> impl Iterator<Item = u64> {
+        let budget = match role {
+            Role::Referrer | Role::Source => Duration::ZERO,
+            Role::Straggler => self.config.tuning.timeouts.store_floor,
+        };
+        let ledger = self.delay_ledger.iter();
+        ledger.flat_map(move |ledger| ledger.overdrawn(role, budget, self.now.monotonic))
+    }
+
     /// Begins to measure a request, unless it transfers large records after the lookup.
     pub(super) fn measure_delay(&mut self, handle: Handle) {
         let request = &self.requests[handle];
@@ -73,16 +78,10 @@ impl<A: Address> Kademlia<A> {
 
         // Combine this lookup's measurements with what earlier queries have found.
         let mut slow = lookup.delays.slow_subnets(self.now.monotonic);
-        if let Some((subnet, until)) = self
-            .recent_delays
-            .as_ref()
-            .and_then(|recent| recent.referrer)
-            && self.now.monotonic < until
-        {
-            slow.add_referrer(subnet);
-        }
+        self.overdrawn_subnets(Role::Referrer)
+            .for_each(|subnet| slow.add_referrer(subnet));
         if query.is_some_and(Query::is_large_write) {
-            self.dropped_stragglers()
+            self.overdrawn_subnets(Role::Straggler)
                 .for_each(|subnet| slow.add_responder(subnet));
         }
 
@@ -162,10 +161,11 @@ impl<A: Address> Kademlia<A> {
             return;
         }
 
-        let until = self.now.monotonic + DISTRUST_DURATION;
-        let referrer = self.requests[made_up[0]].referrers.sole();
-        self.recent_delays.get_or_insert_default().referrer =
-            referrer.map(|subnet| (subnet, until));
+        let first = &self.requests[made_up[0]];
+        if let Some(subnet) = first.referrers.sole() {
+            let waited = self.now.monotonic.since(first.sent);
+            self.charge(subnet, Role::Referrer, waited);
+        }
 
         for request in made_up {
             let id = self.requests[request].contact.id;
@@ -252,15 +252,16 @@ impl<A: Address> Kademlia<A> {
     /// The cap is 250 ms by default. It is lifted if the previous slow response came from a
     /// different subnet, because the delay is then not specific to one subnet.
     pub(super) fn limit_sample(&mut self, from: &Contact<A>, elapsed: Duration) -> Duration {
-        let Some(limit) = self.exceeded_sample_limit(from, elapsed) else {
+        let Some((limit, subnet)) = self.exceeded_sample_limit(from, elapsed).zip(from.subnet())
+        else {
             return elapsed;
         };
 
-        let subnet = Source::of(from);
-        let recent = self.recent_delays.get_or_insert_default();
-        let previous = core::mem::replace(&mut recent.responder, subnet);
-        let is_alone = previous == subnet || previous.is_unknown();
-        if is_alone && self.can_do_without([], |peer| Source::of(peer) == subnet) {
+        let previous = self
+            .delay_ledger()
+            .note_slow_sample(Estimate::Response, subnet);
+        let is_alone = previous.is_none_or(|previous| previous == subnet);
+        if is_alone && self.can_do_without([], |peer| peer.subnet() == Some(subnet)) {
             limit
         } else {
             elapsed
