@@ -101,6 +101,7 @@
 //! 4. Authenticate peers: verify the sender's id for every request, and check that every response
 //!    comes from the peer that was asked.
 //! 5. Never reuse a [`ReplyId`].
+//! 6. In a cluster, save what the module [`cluster`] lists.
 //!
 //! Every request, store operation and query gets exactly one answer:
 //!

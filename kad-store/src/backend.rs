@@ -98,8 +98,9 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
-    /// Whether the database outlasts the process. If not, its node becomes a voter only in a cluster whose
-    /// voters are not durable either. Must not block. The default is true.
+    /// Whether the database outlasts the process. If not, its node hands its records over when it stops,
+    /// and becomes a voter only in a cluster whose voters are not durable either. Must not block. The
+    /// default is true.
     fn is_durable(&self) -> bool {
         true
     }

@@ -380,9 +380,9 @@ impl Builder {
         self
     }
 
-    /// Whether the store of the node is deleted after the node has stopped. Default false. Its
-    /// [shutdown](Node::shutdown) then hands its records over, as for a store in memory, and the other
-    /// machines stop counting it.
+    /// Whether the store of the node is deleted after the node has stopped. Its
+    /// [shutdown](Node::shutdown) then hands its records over, and the other machines stop counting it.
+    /// Default false; a node whose store is not [durable](Backend::is_durable) is always temporary.
     #[must_use]
     pub fn temporary(mut self, is_temporary: bool) -> Self {
         self.is_temporary = is_temporary;

@@ -365,6 +365,31 @@ fn a_handover_reaches_a_majority_that_stalls() {
     }
 }
 
+#[tokio::test]
+async fn a_server_whose_backend_is_not_durable_hands_its_records_over() {
+    let builder = with_k(1).listen(([127, 0, 0, 1], 0).into());
+    let builder = builder.mode(ModePolicy::Server);
+    let volatile = builder.clone().store(MemoryBackend::default());
+    let volatile = volatile.spawn().await.unwrap();
+    for number in 0..20 {
+        let put = volatile.put(number.to_string(), "kept").ttl(DAY);
+        put.await.unwrap();
+    }
+    let staying = join(builder, &volatile).await;
+    eventually("the nodes know each other", async || {
+        has_contact(&volatile, staying.id()).await
+    })
+    .await;
+
+    let handover = volatile.shutdown().await.unwrap().handover;
+    assert_eq!(handover.unwrap().lost, Some(0));
+    for number in 0..20 {
+        let pair = staying.get(number.to_string()).await.unwrap();
+        assert_eq!(pair.unwrap().value, "kept");
+    }
+    staying.shutdown().await.unwrap();
+}
+
 #[test]
 fn a_temporary_server_reports_the_records_that_it_cannot_hand_over() {
     testing::run(1, async |network| {

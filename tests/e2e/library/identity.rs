@@ -400,7 +400,12 @@ fn pairs_that_are_signed_for_another_network_than_the_recorded_one_are_carried_o
 async fn a_used_directory_refuses_an_empty_database_until_the_user_allows_it_once() {
     let directory = tempfile::tempdir().unwrap();
     let run = async |backend: &Arc<MemoryBackend>| {
-        let builder = on_loopback().data(directory.path()).store(backend.clone());
+        // Unlike its memory, this backend is durable.
+        let database = Killed {
+            backend: backend.clone(),
+            commits_left: usize::MAX.into(),
+        };
+        let builder = on_loopback().data(directory.path()).store(database);
         builder.spawn().await?.shutdown().await.unwrap();
         Ok(())
     };
@@ -417,4 +422,17 @@ async fn a_used_directory_refuses_an_empty_database_until_the_user_allows_it_onc
     run(&second).await.unwrap();
     let refused = run(&third).await;
     assert!(matches!(refused, Err(SpawnError::MissingStore { .. })));
+}
+
+#[tokio::test]
+async fn a_used_directory_keeps_its_key_beside_a_backend_that_is_not_durable() {
+    let directory = tempfile::tempdir().unwrap();
+    let run = async || {
+        let builder = on_loopback().data(directory.path());
+        let node = builder.store(MemoryBackend::default()).spawn().await;
+        let node = node.unwrap();
+        node.shutdown().await.unwrap();
+        node.id()
+    };
+    assert_eq!(run().await, run().await);
 }

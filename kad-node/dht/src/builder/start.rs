@@ -66,6 +66,9 @@ impl Builder {
         custom: Option<(Keypair, DynTransport)>,
     ) -> BoxFuture<'static, Result<Node, SpawnError>> {
         Box::pin(async move {
+            let backend = self.store.0.as_ref();
+            self.is_temporary |= backend.is_some_and(|backend| !backend.is_durable());
+
             let applications = self.create_applications()?;
             let span = spans::node();
             match custom {
