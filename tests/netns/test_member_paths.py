@@ -154,14 +154,15 @@ def test_a_member_that_has_met_the_server_through_a_neighbour_dials_its_address(
 
 
 def test_a_member_still_counts_after_another_member_has_got_its_port_at_the_router(tmp_path: Path) -> None:
-    with family("port", tmp_path, home="cone") as members:
-        server, home = members.values()
-        assert put(server)["replicas"] == 2
+    # The office keeps a majority of the voters up, without which no member becomes a voter.
+    with family("port", tmp_path, home="cone", office="cone") as members:
+        server, home, _ = members.values()
+        assert put(server)["replicas"] == 3
         absent = home.daemon.first_line()["id"]
         home.kill()
         members.lab.homes["home"].routers[0].forget()
         members.add("nas", members.lab.homes["home"].add_client())
-        until("a put makes 2 replicas", lambda: put(server)["replicas"] == 2)
+        until("a put makes 3 replicas", lambda: put(server)["replicas"] == 3)
         until(
             "the absent member is unreachable",
             lambda: server.json("status", check=False)["unreachable"] == [absent],
