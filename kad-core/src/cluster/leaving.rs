@@ -6,7 +6,7 @@
 //! 2. It counts the records that are only here, and calls [`check_space`].
 //! 3. In a cluster, it feeds [`Input::Forget`](crate::Input::Forget) with its own id, and passes the
 //!    roster to a [`Resignation`] until the other voters have taken over.
-//! 4. It runs [`Command::Repair`](crate::Command::Repair) for as long as [`Repairs`] asks for it.
+//! 4. It feeds [`Input::Repair`](crate::Input::Repair) for as long as [`Repairs`] asks for it.
 
 use super::{MachineStatus, RosterStatus};
 use crate::interface::outcome::{Repaired, ReplicaCensus};
