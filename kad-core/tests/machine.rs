@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use kad_core::driver::contract::Checked;
 use kad_core::protocol::{Coverage, Failure, Found, Rejection, Request, Response};
+use kad_core::replication::StoringNode;
 use kad_core::{
-    Command, Config, Contact, Duration, Input, Instant, Key, Kind, NodeId, Now, Output, Read,
-    ReplyId, RequestId, StoreReply, UnixTime,
+    Command, Config, Contact, Duration, Input, Instant, Key, Kind, NetworkKind, NodeId, Now,
+    Output, Read, ReplyId, RequestId, StoreReply, UnixTime,
 };
 
 use self::driver::{Driven, Kinds, RECORDS, run, run_and_record};
@@ -100,6 +101,24 @@ fn the_machine_works_with_its_clock_at_the_maximum_instant() {
         .expect("it has not ended");
     driven.feed(Input::Cancel { query });
     assert!(driven.machine.pending_requests().is_empty());
+}
+
+#[test]
+fn a_checked_machine_of_a_cluster_starts_with_its_saved_storing_nodes() {
+    let now = Now {
+        monotonic: Instant::ZERO,
+        unix: UnixTime::from_secs(1_000_000),
+    };
+    let mut config = Config::default();
+    config.network_kind = NetworkKind::Cluster;
+    let saved = vec![StoringNode {
+        contact: member(1),
+        last_seen: now.unix,
+        reported: 2,
+    }];
+    let checked =
+        Checked::new(NodeId::default(), Arc::new(config), 7, now).with_storing_nodes(saved.clone());
+    assert_eq!(checked.machine().storing_nodes(), saved);
 }
 
 /// A machine that knows the contacts at the addresses 0 to `contacts`, half of them in each of two

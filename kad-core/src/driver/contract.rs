@@ -6,11 +6,13 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::fmt::{self, Write as _};
 
 use crate::config::{MAX_REPUBLISHED_REGIONS, QUERY_TIMEOUT};
 use crate::interface::outcome::Finished;
 use crate::protocol::message::{MAX_CLOSER, Request};
+use crate::replication::storing_nodes::StoringNode;
 use crate::{
     Address, Command, Config, Contact, Event, Input, Instant, Kademlia, NodeId, Now, Outbox,
     Output, QueryId, ReplyId, RequestId, StoreId, StoreOp, StoreReply,
@@ -57,6 +59,13 @@ impl<A: Address> Checked<A> {
             trace: Fnv(0xcbf2_9ce4_8422_2325),
             max_outputs: 0,
         }
+    }
+
+    /// As [`Kademlia::with_storing_nodes`].
+    #[must_use]
+    pub fn with_storing_nodes(mut self, nodes: Vec<StoringNode<A>>) -> Self {
+        self.machine = self.machine.with_storing_nodes(nodes);
+        self
     }
 
     /// Accepts store replies that are unexpected or of the wrong kind, to test the core with them.
