@@ -359,11 +359,17 @@ fn a_thousand_histories_of_small_rosters_lose_no_write() {
 
 #[test]
 #[ignore = "slow: .ci/long histories"]
-fn histories_of_large_rosters_lose_no_write() {
-    for (machines, seeds) in [(25, 0..50), (100, 0..10)] {
-        for seed in seeds {
-            check_history(seed, machines, 20, false);
-        }
+fn fifty_histories_of_25_machines_lose_no_write() {
+    for seed in seeds_from("KAD_ROSTER_SEEDS", 0..=49) {
+        check_history(seed, 25, 20, false);
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/long histories"]
+fn ten_histories_of_100_machines_lose_no_write() {
+    for seed in seeds_from("KAD_ROSTER_SEEDS", 0..=9) {
+        check_history(seed, 100, 20, false);
     }
 }
 
