@@ -144,6 +144,8 @@ class Operator:
         client = self.members.lab.home(name, self.random.choice(NATS)).client
         self.members.add(name, client, *self.authority, by=self.any().name)
         self.wait_until_connected()
+        # Only a voter holds replicas. Its chunks may still be on their way.
+        until("all members vote", lambda: all(voters(machine) == len(self.members) for machine in self.running()))
 
     def leave(self) -> None:
         self.settle()
@@ -225,6 +227,11 @@ class Operator:
 
 def states(machine: Machine) -> dict[str, str]:
     return {member["name"]: member["state"] for member in machine.json("member", "ls")["members"]}
+
+
+def voters(machine: Machine) -> int:
+    roster = machine.json("status", check=False)["roster"]
+    return sum(listed["role"] == "voter" for listed in roster["machines"]) if roster else 0
 
 
 def used_bytes(machine: Machine) -> int:
