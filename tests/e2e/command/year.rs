@@ -377,6 +377,7 @@ fn a_replacement_node_fetches_gigabytes_in_one_repair_and_is_healthy_only_then()
     println!("{chunks} chunks were fetched in {:.0?}", started.elapsed());
 
     machines.wipe(1);
+    machines.all[0].run(&["admin", "recover"]).text();
     let mut degraded = 0;
     while machines.all[1].status()["health"] != "healthy" {
         degraded += 1;
