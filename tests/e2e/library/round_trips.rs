@@ -28,7 +28,7 @@ async fn within<T>(
 
 #[test]
 fn no_operation_waits_for_a_dead_minority_of_a_cluster() {
-    for size in [3, 9] {
+    for size in [3, 9, 20] {
         testing::run(1, async |network| {
             let nodes = start(&network, size, builder().network_kind(NetworkKind::Cluster)).await;
             let node = &nodes[0];

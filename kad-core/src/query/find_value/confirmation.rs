@@ -50,6 +50,10 @@ impl<A: Address> FindValueTask<A> {
         if self.read != Read::Quorum || self.has_overflow() || self.defence.is_probing() {
             return false;
         }
+        // A cluster asks all holders at once, so that no read waits for a dead minority.
+        if self.voters.named.is_some() && self.policy.quorum.is_none() {
+            return false;
+        }
         let pending = lookup.pending_among_closest();
         let claims = self.digests.timely_claims();
         let claims = claims.filter(|&peer| lookup.is_among_closest(peer)).count();
@@ -67,7 +71,7 @@ impl<A: Address> FindValueTask<A> {
         let Decision::Failed(shortfall) = self.confirm(&tally) else {
             return false;
         };
-        // A read that needs a majority of all nodes has to expect that all other nodes are down.
+        // A read that needs more than its usual quorum has to expect that all other nodes are down.
         if tally.may_be_dominated() || shortfall.needed > quorum.max(1) {
             return false;
         }
