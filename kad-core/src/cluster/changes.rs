@@ -62,12 +62,13 @@ impl<A: Address> Cluster<A> {
 
     pub(super) fn propose_change(&mut self) {
         self.note_present_machines();
-        let Some(roster) = self.participant.roster().cloned() else {
+        let Some(roster) = self.participant.roster() else {
             return;
         };
-        if !self.is_proposer(&roster) {
+        if !self.is_proposer(roster) {
             return self.participant.withdraw();
         }
+        let roster = roster.clone();
         if !self.may_propose() {
             return;
         }

@@ -29,6 +29,12 @@ pub(super) const ORIGINAL_INCARNATION: u64 = 0;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct State {
     saved: Saved,
+    marks: Marks,
+}
+
+/// The part of the state that the consensus does not use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Marks {
     is_pristine: bool,
     has_left: bool,
     applied_drop: UnixTime,
@@ -38,7 +44,8 @@ impl State {
     fn encode(&self) -> Bytes {
         let mut bytes = alloc::vec![FORMAT];
         self.saved.write(&mut bytes);
-        ((self.is_pristine, self.has_left), self.applied_drop).write(&mut bytes);
+        let marks = self.marks;
+        ((marks.is_pristine, marks.has_left), marks.applied_drop).write(&mut bytes);
         let checksum = hash(Domain::Roster, &[&bytes]);
         bytes.extend(&checksum[..CHECKSUM_BYTES]);
         bytes.into()
@@ -51,12 +58,12 @@ impl State {
         }
         let (saved, ((is_pristine, has_left), applied_drop)) =
             Encoded::decode(content.strip_prefix(&[FORMAT])?)?;
-        Some(Self {
-            saved,
+        let marks = Marks {
             is_pristine,
             has_left,
             applied_drop,
-        })
+        };
+        Some(Self { saved, marks })
     }
 }
 
@@ -120,7 +127,7 @@ impl<A> Disk<A> {
     }
 
     pub(super) fn saved_drop(&self) -> UnixTime {
-        (self.committed.as_ref()).map_or_else(UnixTime::default, |state| state.applied_drop)
+        (self.committed.as_ref()).map_or_else(UnixTime::default, |state| state.marks.applied_drop)
     }
 
     pub(super) fn saved_roster(&self) -> Option<&Roster> {
@@ -149,8 +156,11 @@ impl<A: Address> Cluster<A> {
             return false;
         }
 
-        let state = self.state();
-        if self.disk.committed.as_ref() == Some(&state) {
+        // This runs after each message, and the state has an entry for each machine. So it is not copied.
+        let marks = self.marks();
+        let is_current =
+            |state: &State| state.marks == marks && state.saved == *self.participant.saved();
+        if self.disk.committed.as_ref().is_some_and(is_current) {
             self.is_dirty |= mem::take(&mut self.disk.has_unsaved_choice);
             let held = self.disk.held.drain(..);
             self.actions
@@ -159,6 +169,8 @@ impl<A: Address> Cluster<A> {
         }
 
         if self.is_due(self.disk.retry_at) {
+            let saved = self.participant.saved().clone();
+            let state = State { saved, marks };
             let op = StoreOp::SaveRoster {
                 state: state.encode(),
             };
@@ -227,14 +239,15 @@ impl<A: Address> Cluster<A> {
         // The first save of a new machine can wait until the state matters.
         let state = state.unwrap_or_else(|| State {
             saved: Saved::new(machine),
-            is_pristine: !self.disk.had_records,
-            has_left: false,
-            applied_drop: UnixTime::default(),
+            marks: Marks {
+                is_pristine: !self.disk.had_records,
+                ..Marks::default()
+            },
         });
-        self.is_pristine = state.is_pristine;
-        self.drops.applied = state.applied_drop;
-        self.drops.latest = state.applied_drop;
-        self.has_left |= state.has_left && !self.disk.rejoins;
+        self.is_pristine = state.marks.is_pristine;
+        self.drops.applied = state.marks.applied_drop;
+        self.drops.latest = state.marks.applied_drop;
+        self.has_left |= state.marks.has_left && !self.disk.rejoins;
         self.machine = state.saved.machine;
         self.participant =
             Participant::start(state.saved.clone(), self.config.k, self.rng.next_u64());
@@ -252,9 +265,8 @@ impl<A: Address> Cluster<A> {
         }
     }
 
-    fn state(&self) -> State {
-        State {
-            saved: self.participant.saved().clone(),
+    const fn marks(&self) -> Marks {
+        Marks {
             is_pristine: self.is_pristine,
             // A store that ends with its process leaves at each stop.
             has_left: self.has_left && self.disk.is_durable,
@@ -278,9 +290,10 @@ mod tests {
     fn each_flipped_bit_of_the_saved_state_is_detected() {
         let state = State {
             saved: Saved::new(original_machine(NodeId::default())),
-            is_pristine: true,
-            has_left: false,
-            applied_drop: UnixTime::default(),
+            marks: Marks {
+                is_pristine: true,
+                ..Marks::default()
+            },
         };
         let bytes = state.encode();
         assert_eq!(State::decode(&bytes), Some(state));

@@ -363,10 +363,12 @@ impl<A: Address> Cluster<A> {
         let is_urgent = is_incoming || !self.participant.is_confirmed() && self.has_vote();
 
         // A proposal replaces the status, which comes first in the list.
-        let mut pending = self.participant.pending();
-        pending.retain(|(_, request)| is_urgent || !is_status(request));
         let mut requests = BTreeMap::new();
-        requests.extend(pending);
+        if is_urgent {
+            requests.extend(self.participant.pending());
+        } else {
+            requests.extend(self.participant.pending_votes());
+        }
         for (&id, _) in self.peers.0.iter().filter(|(_, peer)| peer.is_due) {
             requests
                 .entry(id)

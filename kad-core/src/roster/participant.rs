@@ -289,15 +289,18 @@ impl Participant {
         let machines = self.roster().into_iter().flat_map(Roster::machines);
         let mut peers = BTreeSet::from_iter(machines.map(|machine| machine.id));
         peers.retain(|&peer| peer != self.machine().id && !self.status_round.has_answered(peer));
-        let mut pending = Vec::from_iter(peers.into_iter().map(|peer| (peer, self.status(peer))));
+        let statuses = peers.into_iter().map(|peer| (peer, self.status(peer)));
+        statuses.chain(self.pending_votes()).collect()
+    }
 
-        if let Some(proposal) = &self.proposal {
+    /// The [`pending`](Self::pending) requests that are about a proposal.
+    pub fn pending_votes(&self) -> impl Iterator<Item = (NodeId, Request)> {
+        self.proposal.iter().flat_map(move |proposal| {
             let peers = proposal
                 .awaited()
-                .filter(|acceptor| acceptor.id != self.machine().id);
-            pending.extend(peers.map(|peer| (peer.id, self.request(peer.id, question(proposal)))));
-        }
-        pending
+                .filter(move |acceptor| acceptor.id != self.machine().id);
+            peers.map(move |peer| (peer.id, self.request(peer.id, question(proposal))))
+        })
     }
 
     /// The status of this machine. It also serves as a heartbeat, and asks a bootstrap node for its
