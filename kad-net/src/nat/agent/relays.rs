@@ -84,6 +84,7 @@ impl Agent {
         for (&relay, refresh) in &mut self.refreshes {
             if !refresh.is_pending && refresh.due <= now {
                 refresh.is_pending = true;
+                refresh.due = now + self.config.refresh_interval;
                 out.push(Action::Request {
                     peer: relay,
                     request: NatRequest::Refresh,
@@ -92,7 +93,8 @@ impl Agent {
         }
     }
 
-    /// The address of this node may have changed, which the relays have to learn.
+    /// The address of this node may have changed, which the relays have to learn. A refresh in flight
+    /// may have left from the old address, so another one follows its answer.
     pub(super) fn refresh_now(&mut self, now: Instant) {
         for refresh in self.refreshes.values_mut() {
             refresh.due = now;
@@ -113,16 +115,12 @@ impl Agent {
         match answer {
             Ok(NatResponse::Refreshed { observed }) => {
                 refresh.missed = 0;
-                refresh.due = now + self.config.refresh_interval;
                 if let Some((address, _)) = self.reservations.address(relay) {
                     self.vote(now, address, observed, out);
                 }
             }
             // The relay has received the refresh.
-            Err(NoAnswer::Refused(NatRefusal::Busy)) => {
-                refresh.missed = 0;
-                refresh.due = now + self.config.refresh_interval;
-            }
+            Err(NoAnswer::Refused(NatRefusal::Busy)) => refresh.missed = 0,
             // The relay does not know the reservation any more.
             Err(NoAnswer::Refused(_)) => self.drop_reservation(now, relay, out),
             Ok(_) | Err(NoAnswer::NoResponse) => {

@@ -259,3 +259,17 @@ fn a_new_observed_host_refreshes_reservations_immediately() {
     };
     assert_eq!(actions.iter().filter(is_refresh).count(), 3);
 }
+
+#[test]
+fn a_path_that_falls_silent_during_a_refresh_causes_another_refresh() {
+    let mut node = Node::settled();
+    node.feed(Event::PathSuspected);
+    let in_flight = node.feed(Event::Timeout);
+    node.feed(Event::PathSuspected);
+
+    let mut asked = node.serve(in_flight);
+    let actions = node.feed(Event::Timeout);
+    asked.extend(node.serve(actions));
+    let refreshes = asked.iter().filter(|asked| **asked == NatRequest::Refresh);
+    assert_eq!(refreshes.count(), 6);
+}
