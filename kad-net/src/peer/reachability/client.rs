@@ -16,6 +16,10 @@ use crate::wire::nat::{NatRefusal, NatRequest, NatResponse};
 /// Timeout of a request: a round trip, and lost packets.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Connections that are tried after a change of address. The first may come from the pool, where
+/// another request has put it before a further change.
+const MAX_RECONNECTS: usize = 2;
+
 /// Sends a request over an open connection. A refusal is an error.
 pub(crate) async fn ask(
     network: &PeerNetwork,
@@ -38,7 +42,7 @@ pub(crate) async fn ask(
     }
 }
 
-/// [`ask`], and once more over a new connection if the peer refuses because the address of this
+/// [`ask`], and again over a new connection if the peer refuses because the address of this
 /// node has changed since the handshake. Returns the new connection too.
 pub(crate) async fn ask_or_reconnect(
     network: &PeerNetwork,
@@ -48,9 +52,13 @@ pub(crate) async fn ask_or_reconnect(
 ) -> (Result<NatResponse, NoAnswer>, Option<ConnectionGuard>) {
     const MOVED: Result<NatResponse, NoAnswer> = Err(NoAnswer::Refused(NatRefusal::AddressChanged));
     let mut answer = ask(network, pooled, request, timeout).await;
-    let mut new = None;
-    if answer == MOVED && pooled.dialled {
-        network.transport.pool.discard(pooled);
+    let mut new: Option<ConnectionGuard> = None;
+    for _ in 0..MAX_RECONNECTS {
+        let refused = new.as_ref().unwrap_or(pooled);
+        if answer != MOVED || !refused.dialled {
+            break;
+        }
+        network.transport.pool.discard(refused);
         let peer = Contact::new(pooled.peer, pooled.address.into());
         new = dial::get_or_dial_in_family(&network.transport, &peer)
             .await
