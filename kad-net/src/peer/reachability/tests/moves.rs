@@ -292,10 +292,12 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
         .collect();
     assert!(ours.is_empty(), "the victim was sent {ours:?}");
     let [packets, bytes] = [0, 1].map(|n| router.spoofed[n].load(Ordering::Relaxed));
-    let sent: usize = received.iter().map(Vec::len).sum();
+    // quinn finishes the packet that passes the limit, and does not limit the MTU probe of a new path.
+    let sizes = received.iter().map(Vec::len);
+    let (probes, others): (Vec<_>, Vec<_>) = sizes.partition(|&size| size > 1200);
     assert!(
-        sent <= 3 * bytes + packets * 1500,
-        "{sent} bytes for {bytes} in {packets} packets"
+        probes.len() <= packets && others.iter().sum::<usize>() <= 3 * bytes + packets * 1200,
+        "{probes:?} and {others:?} for {bytes} bytes in {packets} packets"
     );
     assert!(!relay.peers.sideband.test_nat.has_sent_to(victim));
     drop((opened, second, arrived));
