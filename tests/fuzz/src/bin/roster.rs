@@ -2,6 +2,8 @@
 //! makes a machine panic or leaves it with a state that it cannot load.
 #![no_main]
 
+use std::sync::LazyLock;
+
 use kad_core::NodeId;
 use kad_core::roster::{
     Answer, Ballot, DeploymentId, Encoded, Machine, Participant, Question, Request, Response,
@@ -19,20 +21,29 @@ fn machine(number: u8) -> Machine {
     }
 }
 
-/// The first of three voters.
-fn founder() -> Participant {
+/// The first of three voters, after it has founded their cluster.
+static FOUNDER: LazyLock<Participant> = LazyLock::new(|| {
     let voters = (1..=3).map(|number| Voter {
         machine: machine(number),
         classes: Default::default(),
     });
     let voters = VoterSet::new(voters.collect()).unwrap();
-    let mut participant = Participant::start(Saved::new(machine(1)), K, 0);
-    participant.found(DeploymentId(7), voters).unwrap();
-    participant
-}
+    let start = |number| Participant::start(Saved::new(machine(number)), K, number.into());
+    let (mut founder, mut peers) = (start(1), [start(2), start(3)]);
+
+    founder.found(DeploymentId(7), voters).unwrap();
+    while let Some((to, request)) = founder.pending().pop() {
+        let peer = peers.iter_mut().find(|peer| peer.machine().id == to);
+        let response = peer.unwrap().on_request(request.clone());
+        founder.on_response(&request, response);
+    }
+    // Only a confirmed machine votes.
+    assert!(founder.is_confirmed());
+    founder
+});
 
 fn seeds() -> Vec<Vec<u8>> {
-    let roster = founder().roster().cloned().unwrap();
+    let roster = FOUNDER.roster().cloned().unwrap();
     let ballot = Ballot {
         round: 1,
         proposer: 2,
@@ -64,7 +75,7 @@ fn seeds() -> Vec<Vec<u8>> {
 fn check(input: &[u8]) -> bool {
     let request = round_trip::<Request>(input);
     if let Some(request) = request.clone() {
-        let mut participant = founder();
+        let mut participant = FOUNDER.clone();
         let _ = participant.on_request(request);
         assert!(round_trip::<Saved>(&participant.saved().encode()).is_some());
     }
