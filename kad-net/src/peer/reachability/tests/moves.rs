@@ -8,6 +8,7 @@ use tokio::net::UdpSocket;
 
 use super::*;
 use crate::Reply;
+use crate::peer::reachability::client::ask_or_reconnect;
 
 use crate::wire::nat::NatRefusal;
 
@@ -386,6 +387,31 @@ async fn a_circuit_end_follows_its_peer_without_a_request() {
         topology.pooled_at_relay().address,
         topology.router.address()
     );
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
+async fn a_request_over_an_old_connection_succeeds_after_two_changes_of_address() {
+    let relay = server(240);
+    // With the defaults, a node on loopback sends no checks, whose handshakes a change would break.
+    let client = node(241, NatConfig::default());
+    let router = Router::new(243, socket_of(&relay)).await;
+    let contact = router.contact(&relay);
+    let first = connect(&client, &contact).await;
+    // An unanswered request keeps the first connection open after it has been replaced.
+    let waiting = client.clone();
+    tokio::spawn(async move { waiting.request(&contact, Bytes::from_static(b"wait")).await });
+    let _unanswered = soon(relay.accept()).await.unwrap();
+
+    for n in [247, 248] {
+        router.rebind(n).await;
+        let asked = ask_or_reconnect(&client.peers, &first, &NatRequest::Hello, TIMEOUT);
+        let (answer, _) = soon(asked).await;
+        assert!(
+            matches!(answer, Ok(NatResponse::Hello { observed, .. }) if observed == router.address()),
+            "{answer:?}"
+        );
+    }
 }
 
 #[tokio::test]
