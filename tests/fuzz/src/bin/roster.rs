@@ -29,7 +29,8 @@ static FOUNDER: LazyLock<Participant> = LazyLock::new(|| {
     });
     let voters = VoterSet::new(voters.collect()).unwrap();
     let start = |number| Participant::start(Saved::new(machine(number)), K, number.into());
-    let (mut founder, mut peers) = (start(1), [start(2), start(3)]);
+    let mut founder = start(1);
+    let mut peers = [start(2), start(3)];
 
     founder.found(DeploymentId(7), voters).unwrap();
     while let Some((to, request)) = founder.pending().pop() {
