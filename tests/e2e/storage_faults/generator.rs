@@ -199,6 +199,13 @@ impl History {
 
         // Until its first repair, a restored store answers with its old versions.
         if fault == Fault::RestoredBackup {
+            // A restored voter loses its vote, and one voter of two is not a majority.
+            let cluster = self.machines[WRITER].node.cluster();
+            let has_roster = cluster.roster().await.unwrap().is_some();
+            if has_roster && self.machines.len() == 2 {
+                let recovered = cluster.recover().await;
+                recovered.map_err(|error| format!("the cluster is not recovered: {error}"))?;
+            }
             return self.heal().await;
         }
         let is_intact = |other| !hits_all || fault == Fault::LostValue && other != pair;
@@ -382,8 +389,9 @@ fn check(seed: u64) {
 #[cfg(unix)]
 #[ignore = "slow: .ci/run"]
 fn twenty_histories_of_storage_faults_lose_no_pair() {
+    // Seed 198 restores a backup in a cluster of two.
     // Seed 424 flips a bit in the key of a body, and then rebuilds the database.
-    check_seeds((0..20).chain([424]), 2, check);
+    check_seeds((0..20).chain([198, 424]), 2, check);
 }
 
 /// `KAD_FAULT_SEEDS=7` repeats one history, and `KAD_FAULT_SEEDS=7-9` several.
