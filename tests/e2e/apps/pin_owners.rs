@@ -10,7 +10,7 @@ use kad_node::{Apps, testing};
 use super::family::{
     DAY, LAPTOP, MAX_STORAGE, Machine, content, docs, docs_of, family, pass, wait_until_healthy,
 };
-use crate::support::apps::{StartApp as _, client, pins, read, server};
+use crate::support::apps::{StartApp as _, app, client, pins, read, server};
 use crate::support::members::authority;
 use crate::support::{CHUNK, HOUR, MINUTE, eventually, noise};
 
@@ -291,6 +291,24 @@ fn removed_data_counts_towards_the_limit_until_the_node_collects_garbage() {
 
         b.node.pins().collect_garbage(false).await.unwrap();
         a.put("second", &second).await;
+    });
+}
+
+#[test]
+fn a_member_that_waits_for_its_vote_is_not_isolated_and_collects_garbage() {
+    testing::run(1, async |network| {
+        let [_a, _b, c, d] = family(&network, ["a", "b", "c", "d"]).await;
+        network.crash(&d.node).await;
+        network.sleep(15 * MINUTE).await;
+        let restart = network.restart_with(&d.node, |builder| builder.promotion_delay(HOUR));
+        let learner = app(restart.await.unwrap());
+        network.crash(&c.node).await;
+        network.sleep(MINUTE).await;
+        let roster = learner.cluster().roster().await.unwrap().unwrap();
+        assert!(roster.has_majority && !roster.is_settled, "{roster:#?}");
+
+        learner.pins().collect_garbage(false).await.unwrap();
+        assert!(!learner.members().is_isolated());
     });
 }
 

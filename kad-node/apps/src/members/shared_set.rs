@@ -22,7 +22,7 @@ use kad_core::record::ReplicaClass;
 use kad_core::{Contact, QueryError, Record};
 use kad_net::quic::NodeAddress;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 pub(crate) use self::entry::Collection;
 use crate::AppNode;
@@ -34,7 +34,7 @@ use kad_dht::unstable::{PutOptions, with_options};
 /// delays little.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The longest wait for joining and for the first comparison, which may fetch the whole set.
+/// The longest wait for joining, and then for the first comparison, which may fetch the whole set.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest wait for a member to fetch the entries that it lacks, and the interval at which that
@@ -155,15 +155,16 @@ impl SharedSet<'_> {
     /// Fetches the new entries of the members that answer, which takes one round trip if there are
     /// none. Returns whether any comparison was completed.
     pub(crate) async fn synchronize(self) -> Result<bool, NodeError> {
-        let deadline = Instant::now()
-            + if self.is_current() {
-                REFRESH_TIMEOUT
-            } else {
-                FIRST_TIMEOUT
-            };
+        let limit = if self.is_current() {
+            REFRESH_TIMEOUT
+        } else {
+            FIRST_TIMEOUT
+        };
         // A node that cannot join works with the entries that it has.
-        let _ = timeout_at(deadline, self.node.joined()).await;
-        let compare = |contact| timeout_at(deadline, self.compare(contact));
+        let _ = timeout(limit, self.node.joined()).await;
+
+        // The comparisons have their own limit, as a learner may have spent its time waiting for a vote.
+        let compare = |contact| timeout(limit, self.compare(contact));
         let results = join_all(self.answering().await?.into_iter().map(compare)).await;
         let has_compared = results.iter().any(|result| matches!(result, Ok(Ok(_))));
         self.set_current(has_compared || self.is_only_member());
