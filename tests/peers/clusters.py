@@ -10,14 +10,20 @@ from statistics import median
 
 from lab.namespace import LabError
 from nautilus_kad import Node, NotFound
-from processes import Daemon
+from processes import Daemon, until
 from results import GET_MISSING, GET_NEWEST, PUT, Table
-from testbed import FIRST_NODE_PORT, Testbed
+from testbed import FIRST_NODE_PORT, Machine, Testbed
 from usage import Usage
 
 SIZES = (3, 5, 20)
 RTT_MS = 100
 VALUE = bytes(100)
+
+# By default, only three machines of a new cluster vote, and the others are learners for ten minutes.
+CONFIG = 'intervals.promotion = "1s"\n'
+
+# Time limit until all machines vote.
+PROMOTION_SECONDS = 120
 
 # Nodes that have joined at the same moment find each other within this time.
 SETTLE_SECONDS = 10
@@ -40,16 +46,30 @@ def dead_minority(testbed: Testbed, options: Options) -> Table:
 def _start_cluster(testbed: Testbed, stack: ExitStack, directories: list[Path]) -> list[Daemon]:
     machine = testbed.add_machine()
     command = [*testbed.with_delays(send_ms=RTT_MS // 2), testbed.program]
+    config = testbed.directory / "cluster.toml"
+    config.write_text(CONFIG)
     daemons = []
     for number, directory in enumerate(directories):
         flags = ["--data", directory, "--network-kind", "cluster", "--listen", f"127.0.0.1:{FIRST_NODE_PORT + number}"]
         if number > 0:
             flags += ["--bootstrap", f"127.0.0.1:{FIRST_NODE_PORT}"]
-        daemons.append(stack.enter_context(Daemon(machine.namespace, command, *flags)))
+        daemons.append(stack.enter_context(Daemon(machine.namespace, command, "--config", config, *flags)))
 
     time.sleep(SETTLE_SECONDS)
+    until(
+        "all machines vote",
+        lambda: all(_voters(testbed, machine, path) == len(directories) for path in directories),
+        PROMOTION_SECONDS,
+    )
     Usage().wait(*(machine.start(testbed.program, "status", "--wait", "--data", path) for path in directories))
     return daemons
+
+
+def _voters(testbed: Testbed, machine: Machine, directory: Path) -> int:
+    """The number of voters that the daemon of this directory knows."""
+    with machine.start(testbed.program, "status", "--json", "--data", directory) as status:
+        roster = status.first_line()["roster"]
+    return sum(listed["role"] == "voter" for listed in roster["machines"]) if roster else 0
 
 
 async def _kill_and_measure(victims: list[Daemon], survivors: list[Path]) -> dict[str, list[float]]:

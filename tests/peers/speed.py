@@ -32,6 +32,7 @@ import transfers
 from lab.namespace import LabError
 from lab.requirements import check_machine, program
 from lab.topology import Lab
+from nautilus_kad import KadError
 from testbed import Testbed
 
 ROWS = {
@@ -151,7 +152,7 @@ def main() -> None:
             table.setting = setting
             table.commit = commit
             print(table, flush=True)
-        except (LabError, AssertionError, OSError) as error:
+        except (LabError, KadError, AssertionError, OSError) as error:
             print(f"error: {name}: {error}\n", file=sys.stderr, flush=True)
             failed.append(name)
         tables = (results.load(options.json) if options.json.exists() else {}) | {name: table}
