@@ -355,7 +355,7 @@ fn watch_prints_each_version_up_to_the_given_count() {
     .text();
     assert!(
         words.starts_with(&format!(
-            "version {version} \"four\\x1b[31m\", 9 bytes, expires 2"
+            "version {version} \"four\\x1b[31m\", 9 bytes, expires never"
         )),
         "{words:?}"
     );
