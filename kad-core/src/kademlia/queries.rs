@@ -117,15 +117,16 @@ impl<A: Address> Kademlia<A> {
                 kind,
                 read,
                 quorum,
-                allow_stale,
             } => {
-                let search = Search {
-                    key,
-                    kind,
-                    read,
-                    quorum,
-                };
-                return self.start_get(id, search, allow_stale);
+                return self.start_get(
+                    id,
+                    Search {
+                        key,
+                        kind,
+                        read,
+                        quorum,
+                    },
+                );
             }
             Command::Put {
                 draft,
@@ -405,7 +406,16 @@ impl<A: Address> Kademlia<A> {
                     when,
                     is_first,
                 } => {
-                    self.lease(handle, entries, when, is_first);
+                    let records = entries
+                        .iter()
+                        .filter_map(|entry| entry.record.as_ref().ok());
+                    let due = self.schedule_republish(when, records.map(|record| record.end()));
+                    let origin = if is_first {
+                        Origin::Lease { due }
+                    } else {
+                        Origin::Republished { due }
+                    };
+                    self.put_records(Purpose::Query(handle), entries, origin);
                 }
                 QueryAction::Reschedule { values, when } => {
                     let due =

@@ -154,7 +154,6 @@ impl World {
             kind,
             read,
             quorum: None,
-            allow_stale: false,
         });
         let mut timer = now.monotonic;
         loop {

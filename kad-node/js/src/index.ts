@@ -25,7 +25,6 @@ export type {
   Listing,
   Options,
   PutOptions,
-  ReadOptions,
   Stored,
   Value,
   Watch,

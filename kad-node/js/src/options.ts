@@ -2,9 +2,7 @@
 
 import { KadError } from "./error.js";
 
-export const READ_OPTIONS = ["allowStale", "signal"];
-
-/** Throws unless `options` is an object with only known keys. */
+/** Throws unless `options` is an object with only known keys. The default suits reads and watches. */
 export function checkOptions(options: object, known = ["signal"]): void {
   const hint = `check the arguments; the options are { ${known.join(", ")} }`;
 

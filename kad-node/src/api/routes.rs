@@ -20,7 +20,6 @@ mod records;
 mod roster;
 mod services;
 mod set_aside;
-mod stale;
 mod tunnels;
 
 use std::time::Duration;

@@ -20,14 +20,13 @@ use crate::members::NameOrId;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Write a new version of a record, which stays until it is deleted
+    /// Write a new version of a record, which the running node republishes
     #[command(after_help = "\
 Examples:
   kad-node record put state idle --expected 0
   kad-node record put profile - < profile.json
 
-Trusted nodes keep a record for good, and in an open network the running node republishes it. --ttl cannot \
-shorten the TTL that an earlier version has.")]
+A version never expires before its predecessor, so --ttl cannot shorten the TTL of an existing record.")]
     Put {
         #[command(flatten)]
         ttl: TtlArgs,

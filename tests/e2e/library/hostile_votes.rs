@@ -260,8 +260,7 @@ fn attack_by_votes(sizes: &[(usize, u16)]) {
                 }
 
                 network.partition(&nodes[1..]);
-                let error = nodes[0].get("a").await.unwrap_err();
-                assert!(error.stale().is_some(), "{error}");
+                assert!(!nodes[0].get("a").await.unwrap().unwrap().is_confirmed);
             });
         }
     }

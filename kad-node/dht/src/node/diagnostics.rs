@@ -15,7 +15,6 @@ use tokio::sync::watch::Receiver;
 use super::{Node, NodeStats, PeerContacts};
 use crate::connectivity::duplicate::Conflict;
 use crate::diagnostics::{IgnoredAddress, JoinState, TopSubnets};
-use crate::node::ReadOptions;
 use crate::{Mode, NodeError};
 
 /// The state of a node and probes of its network, as returned by [`Node::diagnostics`].
@@ -200,7 +199,7 @@ impl Diagnostics<'_> {
     ) -> Result<Vec<Holder<NodeAddress>>, NodeError> {
         Ok(self
             .node
-            .find(key, kind, Read::CountReplicas, ReadOptions::ALLOW_STALE)
+            .find(key, kind, Read::CountReplicas, None)
             .await?
             .0
             .holders)

@@ -18,29 +18,13 @@ pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
     chosen_key(name.as_ref())
 }
 
-/// The options of a read that concern its quorum.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ReadOptions {
-    pub(crate) quorum: Option<usize>,
-    pub(crate) allow_stale: bool,
-}
-
-impl ReadOptions {
-    pub(crate) const ALLOW_STALE: Self = Self {
-        quorum: None,
-        allow_stale: true,
-    };
-}
-
 impl Node {
     pub(crate) async fn read_value(
         &self,
         key: Key,
         read: Read,
     ) -> Result<Option<Value>, NodeError> {
-        let (found, stats) = self
-            .find(key, Kind::Immutable, read, ReadOptions::default())
-            .await?;
+        let (found, stats) = self.find(key, Kind::Immutable, read, None).await?;
         Ok(Value::of(&found.records, stats))
     }
 
@@ -49,9 +33,9 @@ impl Node {
         &self,
         key: Key,
         kind: Kind,
-        options: ReadOptions,
+        quorum: Option<usize>,
     ) -> Result<Listing<Entry>, NodeError> {
-        let (found, _) = self.find(key, kind, Read::Quorum, options).await?;
+        let (found, _) = self.find(key, kind, Read::Quorum, quorum).await?;
         Ok(self.entries_of(&found))
     }
 
@@ -67,18 +51,20 @@ impl Node {
         &self,
         key: Key,
         count: usize,
-        options: ReadOptions,
+        quorum: Option<usize>,
     ) -> Result<Listing<Provider>, NodeError> {
         let (found, _) = self
-            .find(key, Kind::Provider, Read::Providers(count), options)
+            .find(key, Kind::Provider, Read::Providers(count), quorum)
             .await?;
-        Ok(self.providers_of(&found))
-    }
-
-    pub(super) fn providers_of(&self, found: &outcome::Found<NodeAddress>) -> Listing<Provider> {
-        let records = found.records.iter();
-        let providers = records.filter_map(|record| self.provider_of(record));
-        Listing::new(providers.collect(), found.is_complete, found.is_confirmed())
+        let providers = found
+            .records
+            .iter()
+            .filter_map(|record| self.provider_of(record));
+        Ok(Listing::new(
+            providers.collect(),
+            found.is_complete,
+            found.is_confirmed(),
+        ))
     }
 
     pub(super) fn provider_of(&self, announcement: &Record) -> Option<Provider> {
@@ -98,25 +84,18 @@ impl Node {
         key: Key,
         kind: Kind,
         read: Read,
-        options: ReadOptions,
+        quorum: Option<usize>,
     ) -> Result<(outcome::Found<NodeAddress>, QueryStats), NodeError> {
         if self.inner.policy.denies_key(key) {
             return Err(Refusal::new("the key is on the deny list").into());
         }
-
-        // The error of the state machine has no place for the records that were found.
         let command = Command::Get {
             key,
             kind,
             read,
-            quorum: options.quorum,
-            allow_stale: true,
+            quorum,
         };
-        let (found, stats) = self.inner.engine.ask(command).await?;
-        if !options.allow_stale {
-            self.check_confirmed(kind, &found, stats)?;
-        }
-        Ok((found, stats))
+        self.inner.engine.ask(command).await
     }
 
     /// The first k nodes in the order of holders of a key. Unlike in [`closest`](Self::closest), the

@@ -36,10 +36,9 @@ export function reportChanges<T>(convert: Convert<T>): Reporter<Change<T>> {
     return undefined;
   }
 
-  return ({ records, allowStale, isReady, isConfirmed, error }) => {
+  return ({ records, isReady, isConfirmed, error }) => {
     const [record] = records.sorted();
-    const mayReport = isReady && (allowStale || !error);
-    const change = mayReport && record ? changeTo(record, isConfirmed && !error) : undefined;
+    const change = isReady && record ? changeTo(record, isConfirmed && !error) : undefined;
     if (change || error?.code === reportedError) {
       return change;
     }

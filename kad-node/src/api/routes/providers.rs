@@ -42,9 +42,7 @@ pub(super) async fn list(
     let (key, _) = parse(&topic);
     let limit = extract::limit(query.limit)?;
     let read = api.node.providers().get(key).limit(limit);
-    let read = read.quorum(quorum(query.quorum)?);
-    let providers = read.allow_stale(query.allow_stale).await;
-    let providers = providers.map_err(|error| api.read_problem(key, error))?;
+    let providers = read.quorum(quorum(query.quorum)?).await?;
     Ok(Json(describe(&api.node, key, providers)))
 }
 
@@ -57,7 +55,6 @@ pub(super) async fn watch(
     let (key, _) = parse(&topic);
     let limit = extract::limit(query.limit)?;
     let lists = api.node.providers().watch(key).limit(limit);
-    let lists = lists.allow_stale(query.allow_stale);
 
     let node = api.node.clone();
     let mut is_failing = false;
@@ -109,7 +106,7 @@ pub(super) async fn remove(
     Ok(Json(api.written(&stored, api.signer().node_id())))
 }
 
-pub(super) fn describe(node: &AppNode, key: Key, providers: Listing<crate::Provider>) -> Providers {
+fn describe(node: &AppNode, key: Key, providers: Listing<crate::Provider>) -> Providers {
     let complete = providers.is_complete;
     let confirmed = providers.is_confirmed;
     let providers = providers.into_iter().map(|provider| Provider {

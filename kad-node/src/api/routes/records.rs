@@ -23,12 +23,12 @@ use crate::api::extract::{Query, RecordPath, Target, header, parse, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{
     CONFIRMED_HEADER, Code, EXPIRES_HEADER, KEY_HEADER, Problem, QuorumQuery, ReadQuery, Record,
-    Timestamp, Value, WatchQuery, WriteQuery, Written,
+    Timestamp, Value, WriteQuery, Written,
 };
 use crate::files::Name;
 use crate::files::pins::{PinError, Version};
 use crate::members::NameOrId;
-use crate::{Change, NodeError, SignedValue};
+use crate::{Change, NodeError};
 
 pub(super) async fn get(
     State(api): State<Api>,
@@ -38,9 +38,7 @@ pub(super) async fn get(
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
     let read = api.node.signed().get_by_key(key);
-    let read = read.quorum(quorum(query.quorum)?);
-    let found = read.allow_stale(query.allow_stale).await;
-    let record = match found.map_err(|error| api.read_problem(key, error))? {
+    let record = match read.quorum(quorum(query.quorum)?).await? {
         Some(Change::Written(record)) => record,
         Some(Change::Deleted { version }) => {
             let problem = Problem::new(
@@ -91,16 +89,18 @@ pub(super) fn respond_with_value(
 pub(super) async fn watch(
     State(api): State<Api>,
     RecordPath(target): RecordPath<Target>,
-    Query(query): Query<WatchQuery>,
     connection: Connection,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
     let after = last_event_id(&headers)?;
     let changes = api.node.signed().watch_by_key(key).after(after);
-    let changes = changes
-        .allow_stale(query.allow_stale)
-        .map_ok(move |change| change_event(key, change, |record| signed_record(key, &record)));
+    let changes = changes.map_ok(move |change| {
+        change_event(key, change, |record| Record {
+            confirmed: record.is_confirmed,
+            ..Record::written(key, record.version, &record.value, Some(record.expires))
+        })
+    });
     let updates = match &target {
         Target::Name(name) if api.node.is_member() => {
             let versions = versions(&api, name, key, after)?;
@@ -109,13 +109,6 @@ pub(super) async fn watch(
         _ => changes.boxed(),
     };
     events::respond(&api, connection, updates)
-}
-
-pub(super) fn signed_record(key: Key, record: &SignedValue) -> Record {
-    Record {
-        confirmed: record.is_confirmed,
-        ..Record::written(key, record.version, &record.value, Some(record.expires))
-    }
 }
 
 /// The version after which a watch begins.
@@ -238,7 +231,7 @@ async fn write(
         ));
     }
 
-    let put = api.signed_options(query).await?;
+    let put = api.write_options(query, node.rules().max_ttl).await?;
     let salt = name.salt().as_bytes();
     let stored = match value {
         Some(value) => {

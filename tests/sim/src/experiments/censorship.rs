@@ -269,7 +269,6 @@ fn false_alarms(world: &mut World, reads: usize) -> f64 {
                 kind,
                 read,
                 quorum: None,
-                allow_stale: true,
             },
             (),
         )
@@ -410,7 +409,6 @@ fn read(world: &mut World, records: &[Record], defence: Defence, round: &mut Rou
                 kind,
                 read,
                 quorum: None,
-                allow_stale: true,
             },
             (),
         )

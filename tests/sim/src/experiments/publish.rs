@@ -230,7 +230,6 @@ fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
                     kind,
                     read,
                     quorum: None,
-                    allow_stale: true,
                 },
                 (),
             )

@@ -175,7 +175,6 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
                     kind,
                     read,
                     quorum: None,
-                    allow_stale: true,
                 },
                 (),
             )
