@@ -198,6 +198,11 @@ impl Clocks {
         time_at(now, offset.map_or(0, |&offset| offset.max(0)))
     }
 
+    /// The median of the clocks of the contacts, or else the clock of this node.
+    pub(crate) fn time_of_contacts(&self, now: Now) -> UnixTime {
+        time_at(now, self.median(now).unwrap_or(0))
+    }
+
     /// Whether the [latest](Self::latest) clock signs records that this node refuses.
     pub(crate) fn may_be_behind(&self, now: Now, network: NetworkPolicy) -> bool {
         self.latest(now, network) > now.unix + MAX_CLOCK_SKEW

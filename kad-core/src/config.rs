@@ -102,7 +102,7 @@ pub struct Tuning {
     /// Most requests of peers that wait for the store. Further ones get
     /// [`Rejection::Busy`](crate::protocol::Rejection). Default 1024.
     pub max_pending_requests: usize,
-    /// Write rate limit: interval between new versions of one record that peers may store here,
+    /// Write rate of an open network: interval between new versions of one record that peers may store here,
     /// after a burst of [`REWRITE_BURST`](crate::limits::REWRITE_BURST). Key-value pairs and typed
     /// records have a limit for each subnet. Further versions get
     /// [`Verdict::RateLimited`](crate::Verdict). Default 1 s; [`Duration::ZERO`] turns the limit off.

@@ -58,7 +58,7 @@ use crate::wire::EncodeAddress;
 use crate::{
     Access, BanTarget, Command, Contact, Duration, Event as RawEvent, Input, Instant, Kademlia,
     Key, Keypair, Kind, Listing, NodeId, Now, Outbox, Output as RawOutput, QueryError, QueryId,
-    Record, RecordError, RecordStore, Rules, StoreOp, StoreReply, TooManyBans,
+    Read, Record, RecordError, RecordStore, Rules, StoreOp, StoreReply, TooManyBans,
 };
 
 /// A Kademlia node that exchanges datagrams with addresses of type `A`, and keeps its records in
@@ -169,7 +169,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
     ///
     /// The key of a key-value pair or a typed record is the [`chosen_key`] of its bytes.
     pub fn get(&mut self, now: Now, key: Key, kind: Kind) -> QueryId {
-        self.query(now, Command::get(key, kind))
+        self.query(now, self.read(key, kind))
     }
 
     /// Reads the records of one kind under a key now, and again at an interval of at least 1 s,
@@ -188,7 +188,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         if self.watches.len() >= MAX_WATCHES {
             return Err(QueryError::TooMany);
         }
-        let id = self.start(now, Command::get(key, kind));
+        let id = self.start(now, self.read(key, kind));
         self.watches.insert(id, Watch::new(key, kind, interval, id));
         self.advance(now);
         Ok(id)
@@ -307,6 +307,16 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
         }
     }
 
+    fn read(&self, key: Key, kind: Kind) -> Command<A> {
+        Command::Get {
+            key,
+            kind,
+            read: Read::of(kind),
+            quorum: None,
+            allow_stale: self.config.allow_stale,
+        }
+    }
+
     fn is_admitted(&self, now: Now, peer: &Contact<A>) -> bool {
         self.responder.peers.access(now.monotonic, peer) == Access::Full
     }
@@ -390,7 +400,7 @@ impl<A: EncodeAddress, S: RecordStore> Endpoint<A, S> {
             .watches
             .extract_if(.., |_, watch| watch.due <= now.monotonic);
         for (id, mut watch) in Vec::from_iter(due) {
-            watch.read = Some(self.start(now, Command::get(watch.key, watch.kind)));
+            watch.read = Some(self.start(now, self.read(watch.key, watch.kind)));
             watch.due = Instant::MAX;
             self.watches.insert(id, watch);
         }

@@ -48,6 +48,7 @@ mod storing_nodes;
 mod timeouts;
 mod timers;
 mod voters;
+mod write_rate;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

@@ -129,7 +129,7 @@
 //! | queries, including read repairs and background writes | twice [`Config::max_queries`] | the read repair is skipped, or the background write is cancelled |
 //! | in-flight requests per lookup | [`Config::alpha`] per path; *k* near the target or when the lookup stalls | additional requests wait |
 //! | incoming requests waiting for the store | [`Tuning::max_pending_requests`](driver::Tuning::max_pending_requests) | [`Rejection::Busy`](protocol::Rejection::Busy) |
-//! | writes to one record by peers | one per [`Tuning::rewrite_interval`](driver::Tuning::rewrite_interval), with a burst of 16 | [`Verdict::RateLimited`] |
+//! | writes to one record in an open network | one per [`Tuning::rewrite_interval`](driver::Tuning::rewrite_interval), with a burst of 16 | [`Verdict::RateLimited`] |
 //!
 //! # Terms
 //!

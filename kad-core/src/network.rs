@@ -17,8 +17,7 @@ pub const MAX_VALUE: usize = 256 * 1024;
 pub enum NetworkKind {
     /// Trusted machines that agree on a [roster](crate::cluster). A peer may use the whole store, and
     /// addresses do not affect placement. A voter that does not answer still counts as a holder, so a
-    /// write fails unless more than half of its holders acknowledge it. Only a cluster keeps key-value pairs
-    /// [permanently](crate::operation::Retention::Permanent).
+    /// write fails unless more than half of its holders acknowledge it.
     Cluster,
     /// Trusted nodes that come and go. This is like [`Cluster`](Self::Cluster), but only nodes that
     /// answer count as holders.
@@ -29,7 +28,8 @@ pub enum NetworkKind {
 }
 
 impl NetworkKind {
-    /// Whether peers are trusted with space and replicas, whatever their addresses.
+    /// Whether peers are trusted with space and replicas, whatever their addresses. Only such a network
+    /// keeps records [permanently](crate::operation::Retention::Permanent).
     #[must_use]
     pub const fn is_trusted(self) -> bool {
         self.policy().trusts_peers

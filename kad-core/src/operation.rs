@@ -22,7 +22,7 @@
 //! longer wanted.
 //!
 //! Puts and gets wait until the node has joined the network. A put also waits for earlier puts to
-//! the same *slot* (key, kind and subkey), and compares the local clock with the clocks of peers,
+//! the same *slot* (key, kind and subkey) and for the rate of that slot. It compares the local clock with the clocks of peers,
 //! because versions and timestamps are derived from it.
 
 mod get;
@@ -37,7 +37,6 @@ pub use crate::interface::draft::{DEFAULT_TTL, Draft, PutOptions, Writer};
 use crate::interface::outcome;
 pub use crate::interface::put_error::{PutError, PutErrorKind};
 pub use crate::interface::retention::Retention;
-use crate::limits::write_limits::WriteLimits;
 use crate::replication::Write;
 use crate::{Config, Duration, Now, QueryError, StoreOp, StoreReply};
 
@@ -78,8 +77,6 @@ pub(crate) struct Context<'a> {
     /// The size of the routing table.
     pub(crate) contacts: usize,
     pub(crate) versions: &'a mut VersionCache,
-    /// The rate limiter for this node's own writes.
-    pub(crate) limits: &'a mut WriteLimits,
     /// Whether so few contacts answer that a write is likely to miss its quorum.
     pub(crate) lacks_peers: bool,
     /// Whether the local store may lack records, as this node has not finished its first repair.

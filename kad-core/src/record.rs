@@ -97,6 +97,23 @@ impl Rules {
             types: RecordTypes::default(),
         }
     }
+
+    /// The end of the TTL that the writer of a pair has asked for. `None` if the pair is permanent, or if
+    /// its end is only that of a lease.
+    ///
+    /// A lease without a TTL begins with exactly the maximum TTL, which no other pair is signed with. Its
+    /// republications have at least half of the maximum TTL.
+    #[must_use]
+    pub fn end_of_ttl(&self, pair: &RawRecord) -> Option<UnixTime> {
+        let issued = pair.issued()?;
+        let ttl = pair.end().secs_since(issued);
+        let max_ttl = self.max_ttl.as_secs();
+        let is_republished = issued > UnixTime::from_micros(pair.version()) + CLOCK_TOLERANCE;
+
+        let is_lease = pair.expiry() != UnixTime::NEVER
+            && (ttl == max_ttl || is_republished && ttl >= max_ttl / 2);
+        (!is_lease && pair.end() != UnixTime::NEVER).then(|| pair.end())
+    }
 }
 
 /// A verified record. Cloning is cheap: the bytes are shared.
@@ -148,12 +165,24 @@ impl Record {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
+        Self::signed_until(owner, draft, draft.expiry, rules, now)
+    }
+
+    /// A signed record that its holders keep until `kept_until`: its own expiry, or
+    /// [`UnixTime::NEVER`].
+    pub(crate) fn signed_until(
+        owner: &Keypair,
+        draft: &SignedVersion<'_>,
+        kept_until: UnixTime,
+        rules: &Rules,
+        now: UnixTime,
+    ) -> Result<Self, RecordError> {
         let fields = SignedFields {
             kind: Kind::Signed,
             name: draft.salt,
             version: draft.version,
             issued: draft.issued,
-            expiry: draft.expiry,
+            expiry: kept_until,
             end: draft.expiry,
             value: draft.value,
         };
@@ -356,7 +385,8 @@ pub struct SignedVersion<'a> {
     pub version: u64,
     /// The time at which this version was signed.
     pub issued: UnixTime,
-    /// The time at which it expires. A tombstone needs exactly the maximum TTL of the network.
+    /// The time at which it expires. A tombstone needs exactly the maximum TTL of the network. Trusted
+    /// peers also accept [`UnixTime::NEVER`].
     pub expiry: UnixTime,
     /// The value, or `None` to delete the record.
     pub value: Option<&'a [u8]>,
@@ -388,7 +418,7 @@ pub struct KeyValueVersion<'a> {
     /// The time at which this version was signed.
     pub issued: UnixTime,
     /// The time at which holders drop this version: no earlier than `end` and than the expiry of its
-    /// predecessor. Only a cluster accepts [`UnixTime::NEVER`].
+    /// predecessor. Only trusted peers accept [`UnixTime::NEVER`].
     pub expiry: UnixTime,
     /// The time from which readers no longer get the value: at most the maximum TTL of the
     /// network after `issued`, or [`UnixTime::NEVER`].
@@ -454,10 +484,12 @@ fn check_signed_dates(
         raw.end() <= raw.expiry()
             && is_within(raw.end(), longest)
             && is_within(raw.expiry(), latest + rules.max_ttl)
+    } else if raw.kind() == Kind::Signed && raw.end() == UnixTime::NEVER {
+        true
     } else if raw.is_tombstone() {
         raw.expiry() == longest
     } else {
-        (issued..=longest).contains(&raw.expiry())
+        (issued..=longest).contains(&raw.end())
     };
     if is_valid {
         Ok(())

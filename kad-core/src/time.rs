@@ -64,7 +64,7 @@ impl Add<Duration> for Instant {
 pub struct UnixTime(u64);
 
 impl UnixTime {
-    /// The expiry of a permanent key-value pair, which no clock reaches.
+    /// The expiry of a permanent record, which no clock reaches.
     pub const NEVER: Self = Self(u64::MAX);
 
     /// From seconds since the epoch.

@@ -463,6 +463,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
             kind,
             read,
             quorum: None,
+            allow_stale: false,
         }));
         while let Some(output) = outputs_left.pop() {
             let input = match output {

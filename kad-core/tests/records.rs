@@ -280,7 +280,7 @@ fn an_unknown_layout_is_refused_with_its_reason() {
             Err(RecordError::Malformed)
         );
         let mut flagged = bytes.to_vec();
-        flagged[2] = 2;
+        flagged[2] = 4;
         assert_eq!(parse(&flagged), Err(RecordError::Malformed));
     }
     let mut valued = signed_record(1, Some(b"a tombstone has none"))

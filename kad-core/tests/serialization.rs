@@ -178,6 +178,7 @@ fn state_machines_join_put_and_get_over_json() {
             kind: record.kind(),
             read: Read::Quorum,
             quorum: None,
+            allow_stale: false,
         };
         let found = network.query(5, get).find_map(|event| match event {
             Event::Found(finished) => Some(finished.result.unwrap().records),

@@ -207,7 +207,7 @@ impl Entry {
         self.is_retained || self.is_leased() || self.never_expires()
     }
 
-    /// Whether the record is a version of a pair that a cluster remembers for good.
+    /// Whether the record is a version that trusted nodes remember for good.
     #[must_use]
     pub const fn never_expires(&self) -> bool {
         self.expiry.as_secs() == UnixTime::NEVER.as_secs()

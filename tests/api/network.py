@@ -181,9 +181,9 @@ class Network(ExitStack):
         self.callback(daemon.kill)
         return Node(daemon, data)
 
-    def servers(self, count: int) -> list[Node]:
+    def servers(self, count: int, *options: str) -> list[Node]:
         """Starts the first nodes, and waits until each knows all others."""
-        nodes = [self.start() for _ in range(count)]
+        nodes = [self.start(*options) for _ in range(count)]
         until("all have met", lambda: all(len(node.get("/v1/peers")["peers"]) == count - 1 for node in nodes))
         return nodes
 

@@ -30,7 +30,7 @@ def test_each_key_of_a_batch_has_the_outcome_of_a_single_request(network: Networ
     assert put["failed"] == 2 and put["may_spread"]
     assert codes(put) == [None, "invalid_request", None, "too_large", None]
     first, *_, last = (outcome.get("written") for outcome in put["outcomes"])
-    assert first["superseded"] and not last["superseded"] and last["republished"]
+    assert first["superseded"] and not last["superseded"] and last["expires"] is None
     assert last.keys() == writer.request("PUT", "/v1/kv/single", b"").json().keys()
     assert reader.request("GET", "/v1/kv/%FF%00").body == b"\xff\0"
 
@@ -52,7 +52,9 @@ def test_a_batch_takes_the_options_of_a_single_request(network: Network) -> None
 
     [outcome] = failed_batch(node, f"{PUT}?quorum=4", [["river", "Seine"]], (409, "network_limit"))["outcomes"]
     assert outcome["problem"]["may_spread"]
-    [outcome] = batch(node, f"{GET}?quorum=4", ["city"])["outcomes"]
+    [outcome] = failed_batch(node, f"{GET}?quorum=4", ["city"], (409, "network_limit"))["outcomes"]
+    assert "Paris" in json.dumps(outcome["problem"]["stale"])
+    [outcome] = batch(node, f"{GET}?quorum=4&allow_stale=true", ["city"])["outcomes"]
     assert not outcome["record"]["confirmed"]
 
 

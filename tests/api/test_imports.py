@@ -41,7 +41,7 @@ def test_a_file_of_bad_lines_gets_a_short_error_and_takes_little_memory(network:
             cli.stdin.write(b'{"%s":1}\n' % (b"x" * length))
         stdout, stderr = cli.communicate(timeout=SECONDS)
 
-    assert (cli.returncode, stdout) == (2, b"imported 1 pair; 1 leased by this node; 999 failed\n")
+    assert (cli.returncode, stdout) == (2, b"imported 1 pair; 999 failed\n")
     assert b"999 lines could not be stored" in stderr and len(stderr) < 3000
     assert node.peak_mib() - before < 50
 

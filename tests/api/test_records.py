@@ -51,7 +51,7 @@ def test_a_pair_that_the_command_writes_is_read_watched_and_overwritten_through_
 
 
 def test_a_failed_write_of_a_pair_says_whether_its_value_may_spread(network: Network) -> None:
-    node, other = network.servers(2)
+    node, other = network.servers(2, "--network-kind=open")
     path = "/v1/kv/%FF%00"
     for refused, problem in [
         (node.request("PUT", path, bytes(65537)), (413, "too_large")),
@@ -81,13 +81,13 @@ def test_writes_deletions_and_reads_of_each_kind_take_a_quorum(network: Network)
 
 
 def test_a_lease_has_the_exact_bytes_of_its_name(network: Network) -> None:
-    node = network.start()
+    node = network.start("--network-kind=open")
     node.request("PUT", "/v1/kv/%ff%00", b"value").json()
     assert [lease["name_base64"] for lease in node.get("/v1/leases")["leases"]] == ["/wA="]
 
 
 def test_leases_are_listed_in_pages_and_follow_the_parameter_republish(network: Network) -> None:
-    node, _ = network.servers(2)
+    node, _ = network.servers(2, "--network-kind=open")
     keys = sorted(node.request("PUT", f"/v1/kv/{name}", b"value").json()["key"] for name in "abc")
     for name in "abc":
         node.request("PUT", f"/v1/providers/{name}").json()

@@ -34,7 +34,9 @@ def is_kept(slot: str, old: dict, new: dict, is_trusted: bool) -> bool:
     """Among trusted nodes, a pair or a signed record without a TTL may become permanent, and then needs no lease."""
     has_no_ttl = slot.split()[1] in ("pair", "signed") and not old["name"].startswith("ttl")
     if is_trusted and has_no_ttl and new["expires"] is None:
-        return new | {"expires": old["expires"], "leased": old["leased"]} == old
+        # A holder signs the tombstone of another writer's pair with the anonymous key.
+        changed = ["expires", "leased"] + ["author"] * (old["deleted"] and slot.split()[1] == "pair")
+        return new | {field: old[field] for field in changed} == old
     return new == old
 
 

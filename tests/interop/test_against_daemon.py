@@ -250,10 +250,18 @@ class TestStoring(AgainstDaemons):
         on_wire = record.on_wire(remaining) if isinstance(record, Immutable) else record.on_wire()
         return (await self.client.store_at(self.node.contact, Entry(on_wire, expected)))[0]
 
-    async def test_a_record_that_is_written_too_fast_is_refused_by_name(self):
+    async def test_only_an_open_network_has_a_write_rate_and_refuses_permanent_pairs(self, kad_node):
         versions = [Entry(self.signed_record(version=version, salt=b"fast").on_wire()) for version in range(1, 21)]
-        verdicts = await self.client.store_at(self.node.contact, *versions)
+        permanent = Entry(self.pair(expiry=records.NEVER).on_wire())
+        verdicts = await self.client.store_at(self.node.contact, *versions, permanent)
+        assert [code for code, _ in verdicts] == [Verdict.STORED] * 21
+
+        strangers = Daemons(kad_node)
+        self.cleanup.callback(strangers.stop)
+        strangers.start(1, "--network-kind", "open")
+        *verdicts, refusal = await self.client.store_at(strangers.nodes[0].contact, *versions, permanent)
         assert [code for code, _ in verdicts] == [Verdict.STORED] * 16 + [Verdict.TOO_OFTEN] * 4
+        assert refusal == (Verdict.REFUSED, Refusal.NOT_A_CLUSTER)
 
     async def test_each_invalid_record_gets_its_own_verdict(self):
         good = self.signed_record()
@@ -277,7 +285,6 @@ class TestStoring(AgainstDaemons):
             (Typed(16, bytes(32), 0, self.now + DAY, b"key", b"value").on_wire(), Refusal.UNKNOWN_KIND),
             (self.pair(version=ahead * 10**6).on_wire(), Refusal.FROM_THE_FUTURE),
             (self.pair(end=self.now + DAY + 1, expiry=self.now + DAY).on_wire(), Refusal.BAD_TTL),
-            (self.pair(expiry=records.NEVER).on_wire(), Refusal.NOT_A_CLUSTER),
             (self.pair(name=bytes(records.MAX_KEY + 1)).on_wire(), Refusal.MALFORMED),
             (wire.WireRecord(DAY, b"\x01\x00\x04value"), Refusal.UNKNOWN_KIND),
             (wire.WireRecord(DAY, b"\x01\x00"), Refusal.MALFORMED),

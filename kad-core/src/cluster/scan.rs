@@ -1,4 +1,4 @@
-//! Scans the key-value pairs of all machines of a cluster, a page at a time.
+//! Scans the key-value pairs of all machines of a trusted network, a page at a time.
 //!
 //! A scan only decides whom to ask, and whether the answers are enough. Its driver sends each [`Round`]
 //! as an application's request, and answers the requests of peers from its store.
@@ -64,7 +64,8 @@ impl core::error::Error for Unanswered {}
 /// The machines that may have pairs.
 #[derive(Debug)]
 pub struct Machines<A> {
-    roster: RosterStatus<A>,
+    /// `None` in a private network, where only the machines that can be found count.
+    roster: Option<RosterStatus<A>>,
     /// The machines that have answered each request, and the last key that their pages have covered.
     positions: BTreeMap<NodeId, Key>,
     /// Their number, with the machines that are absent or have failed.
@@ -72,11 +73,11 @@ pub struct Machines<A> {
 }
 
 impl<A> Machines<A> {
-    /// `probed` has the answering machines of the roster that store pairs, and whether each has
+    /// `probed` has the answering machines that store pairs, and whether each has
     /// answered a first request. That includes learners, which may have been voters, or may have
     /// brought their own records.
-    pub fn new(roster: RosterStatus<A>, probed: &[(NodeId, bool)]) -> Self {
-        let machines = roster.machines.iter();
+    pub fn new(roster: Option<RosterStatus<A>>, probed: &[(NodeId, bool)]) -> Self {
+        let machines = roster.iter().flat_map(|roster| &roster.machines);
         let absent = machines.filter(|machine| machine.role.has_vote() && !machine.is_answering);
         let answering = probed.iter().filter(|(_, has_answered)| *has_answered);
         Self {
@@ -86,13 +87,17 @@ impl<A> Machines<A> {
         }
     }
 
-    /// Checks that the machines that still answer are a read quorum for each key.
+    /// Checks that the machines that still answer are a read quorum for each key. Without a roster, all
+    /// machines that were found have to answer.
     ///
     /// # Errors
     /// If the other machines could be the only holders of an acknowledged pair.
     pub fn check_coverage(&self) -> Result<(), Unanswered> {
+        let Some(roster) = &self.roster else {
+            return self.check_all_answer();
+        };
         let answers = |id| self.positions.contains_key(&id);
-        self.check(self.roster.is_covered_by(ReplicaClass::KeyValue, answers))
+        self.check(roster.is_covered_by(ReplicaClass::KeyValue, answers))
     }
 
     /// Checks that all machines answer.
@@ -113,7 +118,9 @@ impl<A> Machines<A> {
         Ok(())
     }
 
-    pub(super) const fn count(&self) -> usize {
+    /// The number of machines, with those that are absent or have failed.
+    #[must_use]
+    pub const fn count(&self) -> usize {
         self.count
     }
 

@@ -1,4 +1,4 @@
-//! Drops the old tombstones of a cluster from all its machines.
+//! Drops the old tombstones of a trusted network from all its machines.
 //!
 //! ```text
 //!   scan for ended pairs ─► check that no machine has a value for them ─► drop them everywhere ─┐
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A tombstone that is dropped beside an old value revives that value. So each machine has to answer the
-//! check, and each voter has to save the drop before it begins (`drops.rs`).
+//! check. In a cluster, each voter also has to save the drop before it begins (`drops.rs`).
 
 use alloc::vec::Vec;
 
@@ -51,20 +51,21 @@ pub struct DroppedTombstones {
 }
 
 impl<A> TombstoneDrop<A> {
-    /// Drops the pairs that have had no value since `before`. `announced` is the roster after
-    /// [`Input::AnnounceDrop`](crate::Input::AnnounceDrop).
+    /// Drops the pairs that have had no value since `before`. `announced` is the roster of a cluster
+    /// after [`Input::AnnounceDrop`](crate::Input::AnnounceDrop).
     ///
     /// # Errors
     /// If a voter has not saved the drop.
     pub fn new(
         machines: Machines<A>,
-        announced: &RosterStatus<A>,
+        announced: Option<&RosterStatus<A>>,
         before: UnixTime,
     ) -> Result<Self, Unanswered> {
         let count = machines.count();
-        if announced.unaware_of_drop > 0 {
+        let unaware = announced.map_or(0, |roster| roster.unaware_of_drop);
+        if unaware > 0 {
             return Err(Unanswered {
-                answering: count.saturating_sub(announced.unaware_of_drop),
+                answering: count.saturating_sub(unaware),
                 machines: count,
             });
         }

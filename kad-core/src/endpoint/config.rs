@@ -31,6 +31,7 @@ const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Config {
     pub(super) core: Arc<RawConfig>,
     pub(super) codec: Codec,
+    pub(super) allow_stale: bool,
     max_frame: usize,
 }
 
@@ -47,6 +48,7 @@ impl Config {
             max_value: None,
             scope: Scope::Global,
             client_mode: false,
+            allow_stale: false,
             repair_interval: RawConfig::default().repair_interval,
             types: RecordTypes::default(),
             duplicate_type: None,
@@ -86,6 +88,7 @@ pub struct ConfigBuilder {
     max_value: Option<usize>,
     scope: Scope,
     client_mode: bool,
+    allow_stale: bool,
     repair_interval: Duration,
     types: RecordTypes,
     duplicate_type: Option<RecordTypeId>,
@@ -128,6 +131,15 @@ impl ConfigBuilder {
     /// private networks need [`Scope::Any`].
     pub fn scope(self, scope: Scope) -> Self {
         Self { scope, ..self }
+    }
+
+    /// Whether a read or a watch without its quorum reports the live records that it has found, which
+    /// are [not confirmed](crate::Listing::is_confirmed). Default false: it fails.
+    pub fn allow_stale(self, allow_stale: bool) -> Self {
+        Self {
+            allow_stale,
+            ..self
+        }
     }
 
     /// Whether this node stays out of routing tables and stores nothing for peers. Default false.
@@ -222,6 +234,7 @@ impl ConfigBuilder {
         Ok(Config {
             core,
             codec: Codec::new(rules, self.scope),
+            allow_stale: self.allow_stale,
             max_frame,
         })
     }

@@ -102,7 +102,8 @@ impl Draft {
     /// Builds and signs the record that follows `previous`.
     ///
     /// `version` is used unless the draft specifies a version. A key-value pair is readable for
-    /// `ttl`, but its holders keep it at least until `outlives`.
+    /// `ttl`, but its holders keep it at least until `outlives`. That time applies to a signed record
+    /// only if it is [`UnixTime::NEVER`].
     pub(crate) fn sign(
         &self,
         previous: Option<&Record>,
@@ -143,7 +144,12 @@ impl Draft {
             } => {
                 let mut signed = next_version(previous, salt, self.value(), ttl, rules, now);
                 signed.version = chosen.unwrap_or(version);
-                Record::signed(owner, &signed, rules, now)
+                if outlives != UnixTime::NEVER {
+                    return Record::signed(owner, &signed, rules, now);
+                }
+
+                signed.expiry = signed.expiry.max(now + ttl);
+                Record::signed_until(owner, &signed, outlives, rules, now)
             }
             Self::Provider { provider, key, .. } => {
                 let announcement = Announcement {
@@ -172,14 +178,14 @@ impl From<Record> for Draft {
 #[must_use]
 pub struct PutOptions {
     /// The TTL, from 1 s to the maximum of the network. By default a key-value pair
-    /// [stays](crate::operation::Retention) until it is overwritten, and other records last for
-    /// [`DEFAULT_TTL`]. A deletion ignores this option.
+    /// [stays](crate::operation::Retention) until it is overwritten, and so does a signed record among
+    /// trusted nodes. Other records last for [`DEFAULT_TTL`]. A deletion ignores this option.
     pub ttl: Option<Duration>,
     /// Whether this node takes a *lease*: it keeps a replica, and stores the record again before it
     /// expires. The TTL must then be at least 10 s. Default false.
     ///
-    /// A new version of a leased record stays leased even without this option. Key-value pairs are
-    /// the exception: writing a version that is not republished ends the previous lease. A deletion
+    /// A new version of a leased record stays leased even without this option. Key-value pairs and
+    /// permanent records are the exception: a version that is not republished ends the previous lease. A deletion
     /// ends the lease of any kind.
     pub republish: bool,
     /// The number of acknowledgements that the put needs to succeed. Defaults to the [quorum

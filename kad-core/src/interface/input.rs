@@ -221,10 +221,8 @@ pub enum Command<A> {
     },
     /// Reads the records under a key. Ends in [`Event::Found`](crate::Event::Found).
     ///
-    /// A read without a [quorum](crate::quorum) returns what it has found, and is
-    /// [not confirmed](crate::outcome::Found::is_confirmed). If it has found no live record, it
-    /// fails. Reads of the 1,024 signed records and key-value pairs (4 MiB) that were used last
-    /// never return an older version than this node has seen.
+    /// A read without a [quorum](crate::quorum) fails. Reads of the 1,024 signed records and key-value
+    /// pairs (4 MiB) that were used last never return an older version than this node has seen.
     Get {
         /// The key.
         key: Key,
@@ -234,6 +232,9 @@ pub enum Command<A> {
         read: Read,
         /// The number of answers that confirm the read; by default the read quorum R.
         quorum: Option<usize>,
+        /// Whether a read without a quorum returns the live records that it has found, which are
+        /// [not confirmed](crate::outcome::Found::is_confirmed). If it has found none, it still fails.
+        allow_stale: bool,
     },
     /// Writes a record of any kind. Ends in [`Event::Written`](crate::Event::Written) once its
     /// result is decided. The other requests continue in the background, until
@@ -349,16 +350,12 @@ impl<A> Command<A> {
     /// Reads all records of one kind under a key, with the default quorum.
     #[must_use]
     pub const fn get(key: Key, kind: Kind) -> Self {
-        let read = match kind {
-            Kind::Immutable => Read::First,
-            Kind::Provider => Read::Providers(usize::MAX),
-            Kind::Signed | Kind::KeyValue | Kind::Application(_) => Read::Quorum,
-        };
         Self::Get {
             key,
             kind,
-            read,
+            read: Read::of(kind),
             quorum: None,
+            allow_stale: false,
         }
     }
 
@@ -399,6 +396,18 @@ pub enum Read {
     Providers(usize),
     /// When all of the k closest nodes have been asked. They send digests only. Counts replicas.
     CountReplicas,
+}
+
+impl Read {
+    /// The read of all records of a kind under a key.
+    #[must_use]
+    pub const fn of(kind: Kind) -> Self {
+        match kind {
+            Kind::Immutable => Self::First,
+            Kind::Provider => Self::Providers(usize::MAX),
+            Kind::Signed | Kind::KeyValue | Kind::Application(_) => Self::Quorum,
+        }
+    }
 }
 
 /// The result of a [`StoreOp`](crate::StoreOp).

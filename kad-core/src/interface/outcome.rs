@@ -133,14 +133,15 @@ pub struct Written<A> {
     pub key: Key,
     /// The version; 0 for an immutable value.
     pub version: u64,
-    /// When the record ends, unless it is republished; [`UnixTime::NEVER`] for a permanent pair.
+    /// When the record ends, unless it is republished; [`UnixTime::NEVER`] if it is permanent.
     pub expires: UnixTime,
     /// What keeps the record in the network.
     pub retention: Retention,
     /// The version of the live value that the put has replaced or deleted. Only the writes of
     /// signed records and the deletions of key-value pairs read it.
     pub previous: Option<u64>,
-    /// Whether a concurrent write has replaced this key-value pair already.
+    /// Whether a concurrent write has replaced this value already. If that write was sent in place of
+    /// this write, the other fields describe it.
     pub is_superseded: bool,
     /// The replicas so far, and why others are missing.
     pub replicas: ReplicaCount,
@@ -321,7 +322,7 @@ pub enum QueryError {
     NotAsked,
     /// A census has not counted all records: the local store failed, or peers made no progress.
     Incomplete,
-    /// Too few nodes have answered a read, and none of them has a live record.
+    /// Too few nodes have answered a read.
     QuorumNotMet(Shortfall),
     /// The driver cannot validate the record yet.
     Undecided,

@@ -39,7 +39,8 @@ pub enum PutErrorKind {
     NotASuccessor,
     /// The driver [refuses](crate::driver::Approval::Refused) the record, for this reason.
     Denied(String),
-    /// The rate limit is exceeded: 1 write/s per key, with a burst of 14.
+    /// An open network takes 1 write/s per key, with a burst of 14, and the turn of this write has not
+    /// come within 60 s.
     RateLimited,
     /// The holders have a newer version, a version other than the expected version, or a different
     /// value with the same version number.

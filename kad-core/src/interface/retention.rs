@@ -4,20 +4,23 @@
 //! Holders keep the version until its *expiry*, which can be later, so that older versions cannot
 //! reappear.
 //!
-//! | pair | in a cluster | elsewhere |
+//! | pair | among trusted nodes | in an open network |
 //! |---|---|---|
 //! | without a TTL | never ends | a lease with the maximum TTL |
 //! | deletion | never expires | expires after the maximum TTL |
 //! | with a TTL | expires at its end, or with its predecessor | expires after the maximum TTL |
 //! | with a TTL, republished | never expires, as its writer may return at any time | expires after the maximum TTL |
+//!
+//! Among trusted nodes, the first two rows apply to signed records too. A signed record with a TTL
+//! expires at its end, unless it hides a version that never expires.
 
 use crate::{Duration, Kind};
 
 /// What keeps a record in the network after a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retention {
-    /// The holders keep and repair the key-value pair or its tombstone indefinitely, even if the
-    /// writer goes away. Only a [cluster](crate::NetworkKind::Cluster) does this.
+    /// The holders keep and repair the pair, the signed record or the tombstone indefinitely, even if
+    /// the writer goes away. Only [trusted](crate::NetworkKind::is_trusted) nodes do this.
     Permanent,
     /// The writer republishes the record (Kademlia paper, section 2.5).
     Lease {

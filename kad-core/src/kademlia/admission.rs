@@ -27,7 +27,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::store::{Deferred, PendingStore, PendingStoreOp, Purpose, refuse_outside_cluster};
+use super::store::{Deferred, PendingStore, PendingStoreOp, Purpose};
 use super::voters::Records;
 use crate::interface::output::Origin;
 use crate::limits::quotas::is_within_quota;
@@ -42,9 +42,7 @@ use crate::record::{ReplicaClass, Slot};
 use crate::replication::{IncomingOffer, OfferedValue};
 use crate::routing::density::NetworkSize;
 use crate::routing::holders;
-use crate::{
-    Address, Contact, Instant, Key, Kind, Now, ReplyId, StoreOp, StoreReply, UnixTime, Verdict,
-};
+use crate::{Address, Contact, Instant, Key, Kind, Now, ReplyId, StoreOp, StoreReply, Verdict};
 
 /// A node can be too far from a key only if more than this many times k nodes are expected to be
 /// closer.
@@ -153,15 +151,9 @@ impl<A: Address> Kademlia<A> {
         &mut self,
         from: &Contact<A>,
         reply_to: ReplyId,
-        mut entries: Vec<StoreEntry>,
+        entries: Vec<StoreEntry>,
         is_passed_on: bool,
     ) {
-        // Only a cluster accepts new permanent pairs. Repairs are exempt, because a private network
-        // that used to be a cluster still has permanent pairs to maintain.
-        if !self.config.policy().keeps_pairs && !is_passed_on {
-            refuse_outside_cluster(&mut entries, |record| record.expiry() == UnixTime::NEVER);
-        }
-
         let size = self.density().lower_bound();
         let source = Source::of(from);
         let mut pending = PendingStore {
@@ -226,7 +218,7 @@ impl<A: Address> Kademlia<A> {
         self.admit_key(record.key(), size)?;
 
         let slot = record.slot();
-        if slot.kind == Kind::Immutable {
+        if !self.limits_rate_of(slot) {
             return Ok(slot);
         }
 
@@ -236,6 +228,12 @@ impl<A: Address> Kademlia<A> {
         } else {
             Err(Verdict::RateLimited)
         }
+    }
+
+    /// Trusted peers have no write rate. Neither has an immutable value: it has only one version, and
+    /// any number of peers may extend its TTL.
+    fn limits_rate_of(&self, slot: Slot) -> bool {
+        self.config.policy().has_quotas && slot.kind != Kind::Immutable
     }
 
     fn admit_key(&mut self, key: Key, size: Option<NetworkSize>) -> Result<(), Verdict> {
@@ -300,9 +298,7 @@ impl<A: Address> Kademlia<A> {
                 verdict
             };
 
-            // Immutable values are not rate limited: they have only one version, and any number of
-            // peers may extend their TTL.
-            if verdict == Verdict::Stored && slot.kind != Kind::Immutable {
+            if verdict == Verdict::Stored && self.limits_rate_of(slot) {
                 self.write_limits
                     .record(slot, Source::of(from), self.now.monotonic);
             }

@@ -64,6 +64,11 @@ impl<A> Batch<A> {
         }
     }
 
+    /// Lets the shared query begin without a put that has to wait.
+    pub(super) fn send_without(&mut self, put: QueryId) {
+        self.preparing.remove(&put);
+    }
+
     pub(super) const fn on_query_ended(&mut self) {
         self.single_queries -= 1;
     }
@@ -154,7 +159,7 @@ impl<A: Address> Kademlia<A> {
             if self.operations.is_behind_another(put)
                 && let Some(batch) = self.operations.batches.get_mut(&id)
             {
-                batch.preparing.remove(&put);
+                batch.send_without(put);
             }
         }
     }

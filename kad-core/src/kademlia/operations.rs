@@ -29,40 +29,45 @@ use crate::{Address, Config, Duration, Event, Instant, Kind, QueryError, QueryId
 /// number, with a batch counting as one.
 #[derive(Debug)]
 pub(super) struct Operations<A> {
-    running: BTreeMap<QueryId, Box<Operation<A>>>,
+    pub(super) running: BTreeMap<QueryId, Box<Operation<A>>>,
     pub(super) batches: BTreeMap<QueryId, Batch<A>>,
     /// The queue of puts for each slot, in submission order. Only the first put in a queue may run.
-    turns: BTreeMap<Slot, VecDeque<QueryId>>,
+    pub(super) turns: BTreeMap<Slot, VecDeque<QueryId>>,
     /// Replies waiting to be delivered, at most one per operation.
     pub(super) replies: VecDeque<(QueryId, Reply<A>)>,
     pub(super) versions: VersionCache,
-    limits: WriteLimits,
+    /// The rates of this node's own writes.
+    pub(super) limits: WriteLimits,
 }
 
 #[derive(Debug)]
-struct Operation<A> {
-    machine: Machine<A>,
-    phase: Phase,
+pub(super) struct Operation<A> {
+    pub(super) machine: Machine<A>,
+    pub(super) phase: Phase,
     /// The batch that this put belongs to, if any.
-    batch: Option<QueryId>,
+    pub(super) batch: Option<QueryId>,
     started: Instant,
     /// The cost of its queries so far.
     stats: QueryStats,
 }
 
 #[derive(Debug)]
-enum Machine<A> {
+pub(super) enum Machine<A> {
     Get(Box<Get<A>>),
     Put(Box<Put<A>>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+pub(super) enum Phase {
     /// Reading an immutable value while the node is still joining, which is safe because any one
     /// replica is enough. If the read finds nothing, it is repeated after the join.
     Early,
     /// Waiting for the node to join, or for earlier puts to the same slot.
     Waiting,
+    /// The first put of its slot, which waits for the rate of its record (`write_rate.rs`).
+    AwaitingRate,
+    /// Waiting for the result of a later put, which is sent in its place.
+    Merged,
     Running,
     /// Started, but waiting for a contact to report its clock.
     AwaitingClock,
@@ -137,9 +142,9 @@ impl<A: Address> Kademlia<A> {
         self.operations.turns.contains_key(slot)
     }
 
-    pub(super) fn start_get(&mut self, id: QueryId, search: Search) {
+    pub(super) fn start_get(&mut self, id: QueryId, search: Search, allow_stale: bool) {
         let ends_at_first = matches!(search.read, Read::First | Read::Large);
-        let machine = Machine::Get(Box::new(Get::new(search)));
+        let machine = Machine::Get(Box::new(Get::new(search, allow_stale)));
         if search.kind == Kind::Immutable && ends_at_first && !self.poll_joined() {
             self.add_operation(id, machine, Phase::Early, None);
             self.operations.replies.push_back((id, Reply::Ready));
@@ -201,7 +206,7 @@ impl<A: Address> Kademlia<A> {
             .check_network_kind()
             .map_or(Duration::ZERO, |()| QUERY_TIMEOUT);
         let is_behind_another = self.operations.is_behind_another(id);
-        let operation = self.operations.running.get_mut(&id);
+        let operation = self.operations.running.get(&id);
         let Some(operation) = operation.filter(|operation| operation.phase == Phase::Waiting)
         else {
             return;
@@ -217,8 +222,7 @@ impl<A: Address> Kademlia<A> {
         // Waiting behind other puts needs no timeout, because those puts have their own deadlines.
         self.timers.clear(Timer::Operation(id));
         if !is_behind_another {
-            operation.phase = Phase::Running;
-            self.operations.replies.push_back((id, Reply::Ready));
+            self.begin_within_rate(id);
         }
     }
 
@@ -242,6 +246,7 @@ impl<A: Address> Kademlia<A> {
         match (operation.phase, &operation.machine) {
             (Phase::Waiting, Machine::Get(_)) => self.end_get(id, Err(error)),
             (Phase::Waiting, Machine::Put(_)) => self.end_put(id, Err(error.into())),
+            (Phase::AwaitingRate, _) => self.on_rate_available(id),
             _ => self.operations.replies.push_back((id, Reply::Ready)),
         }
     }
@@ -306,7 +311,6 @@ impl<A: Address> Kademlia<A> {
             clocks: &self.clocks,
             contacts: self.table.len(),
             versions: &mut self.operations.versions,
-            limits: &mut self.operations.limits,
             lacks_peers,
             is_joining: self.join.records == Records::Fetching,
             restore: None,
@@ -379,7 +383,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    fn end_put(&mut self, id: QueryId, result: Result<Written<A>, PutError>) {
+    pub(super) fn end_put(&mut self, id: QueryId, result: Result<Written<A>, PutError>) {
+        self.end_merged_puts(id, &result);
         if let Some(operation) = self.remove_operation(id) {
             let stats = operation.stats;
             self.report_put(
@@ -427,6 +432,15 @@ impl<A: Address> Kademlia<A> {
         if let Some(slot) = operation.exclusive_slot()
             && let Some(mut turns) = self.operations.turns.remove(&slot)
         {
+            // The puts that were merged into this put have to be sent after all.
+            if turns.front() == Some(&id) {
+                for other in &turns {
+                    if let Some(other) = self.operations.running.get_mut(other) {
+                        other.phase = Phase::Waiting;
+                    }
+                }
+            }
+
             turns.retain(|&other| other != id);
             if let Some(&next) = turns.front() {
                 self.operations.turns.insert(slot, turns);

@@ -117,16 +117,15 @@ impl<A: Address> Kademlia<A> {
                 kind,
                 read,
                 quorum,
+                allow_stale,
             } => {
-                return self.start_get(
-                    id,
-                    Search {
-                        key,
-                        kind,
-                        read,
-                        quorum,
-                    },
-                );
+                let search = Search {
+                    key,
+                    kind,
+                    read,
+                    quorum,
+                };
+                return self.start_get(id, search, allow_stale);
             }
             Command::Put {
                 draft,
@@ -406,16 +405,7 @@ impl<A: Address> Kademlia<A> {
                     when,
                     is_first,
                 } => {
-                    let records = entries
-                        .iter()
-                        .filter_map(|entry| entry.record.as_ref().ok());
-                    let due = self.schedule_republish(when, records.map(|record| record.end()));
-                    let origin = if is_first {
-                        Origin::Lease { due }
-                    } else {
-                        Origin::Republished { due }
-                    };
-                    self.put_records(Purpose::Query(handle), entries, origin);
+                    self.lease(handle, entries, when, is_first);
                 }
                 QueryAction::Reschedule { values, when } => {
                     let due =

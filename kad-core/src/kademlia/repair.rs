@@ -237,7 +237,7 @@ impl<A: Address> Kademlia<A> {
         // Read the newer versions of the key-value pairs that the census found outdated. A node
         // that has dropped out of a pair's replica set gets no updates, so it would otherwise keep
         // the old value of a permanent pair forever.
-        if self.config.policy().keeps_pairs && self.replication.outdated.is_empty() {
+        if self.config.policy().trusts_peers && self.replication.outdated.is_empty() {
             self.replication.outdated.extend(&task.outdated);
             self.refetch_outdated();
         }

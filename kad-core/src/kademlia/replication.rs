@@ -23,6 +23,7 @@ use crate::replication::{
 };
 use crate::routing::density::NetworkSize;
 use crate::routing::holders;
+use crate::slab::Handle;
 use crate::task::{NextRepublish, record_query};
 use crate::{Address, Duration, Event, Key, Read, Record, StoreOp, UnixTime};
 
@@ -224,6 +225,35 @@ impl<A: Address> Kademlia<A> {
         let policy = self.placement_policy(usize::MAX, usize::MAX);
         let task = StoreTask::new(record, None, StoreReason::Repair, &policy);
         self.start(None, Task::Store(task), Some(lookup));
+    }
+
+    /// Writes the leased records of a query, with their next due time. `is_first` says whether this
+    /// begins their leases.
+    ///
+    /// A permanent record has a lease only if it has replaced a leased version in the store. That lease
+    /// ends once the holders have the record.
+    pub(super) fn lease(
+        &mut self,
+        query: Handle,
+        entries: Vec<StoreEntry>,
+        when: NextRepublish,
+        is_first: bool,
+    ) {
+        let records = entries.iter().flat_map(|entry| &entry.record);
+        let due = self.schedule_republish(when, records.clone().map(|record| record.end()));
+        let is_released =
+            |record: &&Record| when == NextRepublish::Normal && record.end() == UnixTime::NEVER;
+        let released = Vec::from_iter(records.filter(is_released).map(Record::slot));
+
+        let origin = if is_first {
+            Origin::Lease { due }
+        } else {
+            Origin::Republished { due }
+        };
+        self.put_records(Purpose::Query(query), entries, origin);
+        for slot in released {
+            self.ask_store(Purpose::Released, StoreOp::EndLease { slot });
+        }
     }
 
     /// Returns when leased records are due next, and makes sure that a scan finds them in time.

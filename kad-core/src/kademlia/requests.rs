@@ -15,7 +15,7 @@ use crate::query::{Query, Task};
 use crate::routing::referrers::Referrers;
 use crate::slab::Handle;
 use crate::task::InvalidResponse;
-use crate::{Address, Contact, Duration, Event, Output, QueryError, RequestId, Verdict};
+use crate::{Address, Contact, Duration, Event, Output, QueryError, RequestId, UnixTime, Verdict};
 
 /// The size of the first record in a response to FIND_VALUE.
 fn value_bytes<A>(response: &Response<A>) -> usize {
@@ -25,6 +25,15 @@ fn value_bytes<A>(response: &Response<A>) -> usize {
         }
         _ => 0,
     }
+}
+
+fn has_pair_out_of_reach<A>(response: &Response<A>, now: UnixTime) -> bool {
+    let Response::Values { found, .. } = response else {
+        return false;
+    };
+    found
+        .iter()
+        .any(|found| matches!(found, Found::Record(record) if record.is_out_of_reach(now)))
 }
 
 impl<A: Address> Kademlia<A> {
@@ -175,7 +184,10 @@ impl<A: Address> Kademlia<A> {
     ) -> Result<(), RequestEnd> {
         let now = self.now.monotonic;
         let from = &request.contact;
-        if !request.kind.fits(&response) {
+        let is_stranger = !self.config.policy().trusts_peers;
+        if !request.kind.fits(&response)
+            || is_stranger && has_pair_out_of_reach(&response, self.now.unix)
+        {
             return Err(RequestEnd::Invalid);
         }
 

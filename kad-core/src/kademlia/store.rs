@@ -55,6 +55,8 @@ pub(super) enum Purpose<A> {
     Scan,
     /// Writing the newest version that a read has found.
     Refetched,
+    /// Ending the lease of a record that its holders now keep for good.
+    Released,
     /// Signing postdated records again.
     Redate,
     /// Writing the records that `Redate` has signed again.
@@ -117,17 +119,20 @@ impl<A: Address> Kademlia<A> {
     ) {
         // Untrusted peers must not be able to occupy space permanently, or to replace a tombstone
         // with a version that soon makes way for the deleted value.
-        if !self.config.policy().trusts_peers {
-            refuse_outside_cluster(&mut entries, |record| {
-                record.expiry() == UnixTime::NEVER || record.expires_early()
-            });
+        let trusts_peers = self.config.policy().trusts_peers;
+        let needs_trust =
+            |record: &Record| record.expiry() == UnixTime::NEVER || record.expires_early();
+        for entry in &mut entries {
+            if !trusts_peers && entry.record.as_ref().is_ok_and(needs_trust) {
+                entry.refuse(RecordError::NotACluster);
+            }
         }
 
         // Bring the next expiry pass forward if a pair would expire before a regular interval is
         // over.
         let soon = self.now.unix + EXPIRY_INTERVAL;
         let mut records = entries.iter().flat_map(|entry| &entry.record);
-        if self.config.policy().keeps_pairs
+        if trusts_peers
             && records.any(|record| record.kind() == Kind::KeyValue && record.expiry() < soon)
         {
             self.replication
@@ -205,6 +210,8 @@ impl<A: Address> Kademlia<A> {
             Purpose::Cluster => self.with_cluster(|cluster| cluster.on_store_reply(reply)),
             Purpose::Sweep => self.with_cluster(|cluster| cluster.on_sweep_reply(reply)),
             Purpose::Scan => self.on_scanned(reply.into_due()),
+            // After a failure, the next republication tries again.
+            Purpose::Released => {}
             Purpose::Refetched => {
                 // The store brings a lease forward if its new version expires sooner.
                 if reply.has_stored() {
@@ -231,18 +238,6 @@ impl<A: Address> Kademlia<A> {
             .collect();
         for handle in lost {
             self.on_store_reply(handle, StoreReply::Failed);
-        }
-    }
-}
-
-/// Refuses the entries whose records only a cluster may store.
-pub(super) fn refuse_outside_cluster(
-    entries: &mut [StoreEntry],
-    needs_cluster: fn(&Record) -> bool,
-) {
-    for entry in entries {
-        if entry.record.as_ref().is_ok_and(needs_cluster) {
-            entry.refuse(RecordError::NotACluster);
         }
     }
 }

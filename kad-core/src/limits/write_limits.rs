@@ -1,4 +1,4 @@
-//! A rate limit for new versions of each record.
+//! A rate limit for new versions of each record, in an open network.
 //!
 //! Each version costs a write and a flush, and an owner can sign any number of them. A token bucket
 //! for each record allows a burst of versions and then one per interval. Only versions that were
@@ -27,6 +27,14 @@ pub const WRITER_BURST: usize = REWRITE_BURST - 2;
 /// bucket is full first is dropped. To evade its limit, a writer has to write a thousand other
 /// records.
 const MAX_LIMITED_RECORDS: usize = 1024;
+
+/// What a write takes from the bucket of its record.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Charge {
+    pub(crate) slot: Slot,
+    pub(crate) source: Source,
+    pub(crate) tokens: u64,
+}
 
 /// The token buckets of records, at a holder or at a writer.
 #[derive(Debug)]
@@ -61,6 +69,23 @@ impl WriteLimits {
         let bucket = self.buckets.get(&bucket_key(*slot, source));
         let available = bucket.unwrap_or(&full).available(now);
         available.try_into().unwrap_or(usize::MAX)
+    }
+
+    /// The time from which the bucket of a write has its tokens.
+    pub(crate) fn available_at(&self, charge: &Charge) -> Instant {
+        let bucket = self.buckets.get(&bucket_key(charge.slot, charge.source));
+        let Some(bucket) = bucket.filter(|_| charge.tokens > 0) else {
+            return Instant::ZERO;
+        };
+        let spare = self.burst.saturating_sub(charge.tokens);
+        let full_at = bucket.full_at().as_micros();
+        Instant::from_micros(full_at.saturating_sub(spare.saturating_mul(self.interval_micros)))
+    }
+
+    pub(crate) fn take(&mut self, charge: &Charge, now: Instant) {
+        for _ in 0..charge.tokens {
+            self.record(charge.slot, charge.source, now);
+        }
     }
 
     /// Counts a stored version. Concurrent writes may exceed the limit; then the record waits for

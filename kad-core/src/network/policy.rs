@@ -11,9 +11,10 @@ pub(crate) struct NetworkPolicy {
     pub(crate) fault_domain: FaultDomain,
     /// Whether peers are believed without proof, and are waited for if they are slow. A stranger may
     /// make up records, clocks and damage, and may delay its answers on purpose. Trusted peers may also
-    /// pass on permanent pairs, and are worth a census after each repair.
+    /// store records with any expiry, never or within seconds, and are worth a census after each repair.
     pub(crate) trusts_peers: bool,
-    /// Whether each subnet gets only a share of the work that this node does for others.
+    /// Whether each subnet gets only a share of the work that this node does for others, and each record
+    /// has a write rate.
     pub(crate) has_quotas: bool,
     /// Whether a node keeps a list of the storing nodes, pings them, and expects a replica at each
     /// holder. Without a list, constant churn is assumed.
@@ -23,8 +24,6 @@ pub(crate) struct NetworkPolicy {
     /// Whether the agreement of the contacts confirms a jump of the local clock. The first contacts of
     /// a network without fixed machines may share a wrong time server.
     pub(crate) confirms_clock_jumps: bool,
-    /// Whether holders accept new key-value pairs with any expiry: never, or within seconds.
-    pub(crate) keeps_pairs: bool,
 }
 
 /// The nodes that may fail or lie together.
@@ -46,7 +45,6 @@ impl NetworkKind {
                 lists_storing_nodes: true,
                 has_roster: true,
                 confirms_clock_jumps: true,
-                keeps_pairs: true,
             },
             Self::Private => NetworkPolicy {
                 fault_domain: FaultDomain::Node,
@@ -55,7 +53,6 @@ impl NetworkKind {
                 lists_storing_nodes: true,
                 has_roster: false,
                 confirms_clock_jumps: false,
-                keeps_pairs: false,
             },
             Self::Open => NetworkPolicy {
                 fault_domain: FaultDomain::Subnet,
@@ -64,7 +61,6 @@ impl NetworkKind {
                 lists_storing_nodes: false,
                 has_roster: false,
                 confirms_clock_jumps: false,
-                keeps_pairs: false,
             },
         }
     }

@@ -19,7 +19,7 @@ use crate::quorum::Reason;
 use crate::record::Slot;
 use crate::{Key, Kind, QueryError, Read, Record, StoreOp, StoreReply, UnixTime};
 
-/// The fields of [`Command::Get`](crate::Command::Get).
+/// The query of a [`Command::Get`](crate::Command::Get).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Search {
     pub(crate) key: Key,
@@ -32,6 +32,8 @@ pub(crate) struct Search {
 #[derive(Debug)]
 pub(crate) struct Get<A> {
     pub(crate) search: Search,
+    /// Whether the caller takes records that no quorum has confirmed.
+    allow_stale: bool,
     /// The query result and a newer cached version, kept while the driver validates that version.
     checking: Option<(Found<A>, Record)>,
     /// A result whose pair has reached the end of its TTL according to the local clock, kept while
@@ -42,9 +44,10 @@ pub(crate) struct Get<A> {
 type GetStep<A> = Step<Result<Found<A>, QueryError>>;
 
 impl<A> Get<A> {
-    pub(crate) const fn new(search: Search) -> Self {
+    pub(crate) const fn new(search: Search, allow_stale: bool) -> Self {
         Self {
             search,
+            allow_stale,
             checking: None,
             ended: None,
         }
@@ -96,7 +99,7 @@ impl<A> Get<A> {
         match cx.versions.newest(slot, None, cx.now.unix) {
             // The holders have nothing. The pair may have been deleted and its tombstone dropped
             // since, so returning the cached version could resurrect it.
-            Some(cached) if held.is_none() && is_pair_of_cluster(&cached, cx) => {
+            Some(cached) if held.is_none() && may_be_dropped(&cached, cx) => {
                 cx.versions.forget(slot);
                 Step::Done(Ok(found))
             }
@@ -158,10 +161,10 @@ impl<A> Get<A> {
             },
         };
 
-        // Holders keep serving a pair after its TTL has ended, so a local clock that is ahead would
+        // Holders keep serving a version after its TTL has ended, so a local clock that is ahead would
         // make a live pair look absent. Check with the clocks of peers first.
         if let Some(pair) = found.records.first()
-            && pair.kind() == Kind::KeyValue
+            && pair.kind().has_one_version()
             && !pair.is_tombstone()
             && !pair.is_live(cx.now.unix)
             && cx.contacts > 0
@@ -182,19 +185,19 @@ impl<A> Get<A> {
         Step::Done(self.conclude(found, cx.now.unix))
     }
 
-    /// Turns a missed quorum into an error if the result cannot be trusted.
+    /// Turns a missed quorum into an error, unless the caller allows a stale value and there is one.
     ///
     /// Without a quorum, neither an empty result nor a tombstone proves that the key has no value.
-    /// The read also fails if it missed the quorum because answers were discarded for their
-    /// timestamps.
+    /// Answers that were discarded for their timestamps may have had a newer version.
     fn conclude(&self, found: Found<A>, now: UnixTime) -> Result<Found<A>, QueryError> {
         let has_found = match (self.search.read, self.search.kind) {
             (Read::CountReplicas, _) => !found.holders.is_empty(),
             (_, Kind::Immutable) => !found.records.is_empty(),
             _ => found.records.iter().any(|record| record.is_live(now)),
         };
+        let is_usable = has_found && self.allow_stale;
         match found.shortfall {
-            Some(shortfall) if !has_found || shortfall.is_caused_by(Reason::Clock) => {
+            Some(shortfall) if !is_usable || shortfall.is_caused_by(Reason::Clock) => {
                 Err(QueryError::QuorumNotMet(shortfall))
             }
             _ => Ok(found),
@@ -202,7 +205,8 @@ impl<A> Get<A> {
     }
 }
 
-fn is_pair_of_cluster(record: &Record, cx: &Context<'_>) -> bool {
-    let is_in_cluster = cx.config.policy().keeps_pairs;
-    record.kind() == Kind::KeyValue && (is_in_cluster || record.expiry() == UnixTime::NEVER)
+/// Whether the holders may have forgotten the deletion of a record before the record would expire.
+fn may_be_dropped(record: &Record, cx: &Context<'_>) -> bool {
+    let is_trusted = cx.config.policy().trusts_peers;
+    record.kind() == Kind::KeyValue && (is_trusted || record.expiry() == UnixTime::NEVER)
 }

@@ -6,7 +6,7 @@
 //! | step | purpose | file |
 //! |---|---|---|
 //! | `check_clock` | peers must accept the record's timestamps | `attempt.rs` |
-//! | `begin`, `read` | apply the rate limit; read the current version if it is needed, and sign the next | `predecessor.rs`, `lifetime.rs` |
+//! | `begin`, `read` | read the current version if it is needed, and sign the next | `predecessor.rs`, `lifetime.rs` |
 //! | `check` | the driver approves the record | |
 //! | `send` | write the record to the holders | `replication/store.rs` |
 //! | `on_sent`, `verify` | read a newer version that the holders report | `verdicts.rs` |
@@ -51,8 +51,9 @@ use crate::interface::input::Approval;
 use crate::interface::outcome::{Stored, Written};
 use crate::interface::output::Check;
 use crate::limits::source::Source;
-use crate::record::Slot;
-use crate::{Address, Duration, Kind, Now, QueryError, Read, StoreOp, StoreReply};
+use crate::limits::write_limits::Charge;
+use crate::record::{Slot, precedence};
+use crate::{Address, Duration, Instant, Kind, Now, QueryError, Read, StoreOp, StoreReply};
 
 /// The delay before a retry, when holders have refused a version because of their rate limit or
 /// because it is too far ahead of their clocks.
@@ -84,6 +85,8 @@ enum State<A> {
     Verifying(Get<A>, Box<Stored<A>>),
     /// Sleeping before the next attempt.
     Pausing,
+    /// Sleeping until the rate of the holders allows the same version.
+    Throttled,
     /// Waiting for the store to end a lease, after which the put returns this result.
     EndingLease(Result<Written<A>, PutErrorKind>),
 }
@@ -121,6 +124,53 @@ impl<A: Address> Put<A> {
         is_exclusive.then(|| record.slot())
     }
 
+    /// What this put takes from the rate of its record. Writers have a stricter limit than holders,
+    /// to avoid sending a version that some holders accept and others refuse.
+    pub(crate) fn charge(&self) -> Charge {
+        let slot = self.attempt.record.slot();
+        let client = self.attempt.options.client;
+        let tokens = match (slot.kind, &self.attempt.draft) {
+            (Kind::Immutable, _) => 0,
+            // Any reader can replay a finished record, which must not use up the owner's rate.
+            // Holders count only new versions, so leave the limit to them.
+            (Kind::Signed | Kind::Provider, Draft::Record(_)) => 0,
+            // A replay with a later expiry is a new version to the holders, for which all clients
+            // of this node share one rate. A client gets half of that rate.
+            (Kind::Application(_), _) if client.is_some() => 2,
+            _ => 1,
+        };
+        Charge {
+            slot,
+            source: client.unwrap_or(Source::UNKNOWN),
+            tokens,
+        }
+    }
+
+    /// The time until which this put waits for the rate of its record.
+    pub(crate) fn waits_until(&self) -> Instant {
+        self.attempt.waits_until()
+    }
+
+    /// Whether this put would overwrite an `earlier` put of its slot, and differs from it only in
+    /// its value.
+    pub(crate) fn replaces(&self, earlier: &Self) -> bool {
+        let own = &self.attempt;
+        let other = &earlier.attempt;
+        let overwrites = match (&own.draft, &other.draft) {
+            (Draft::Pair { .. }, Draft::Pair { .. })
+            | (Draft::Provider { .. }, Draft::Provider { .. })
+            | (Draft::Signed { version: None, .. }, Draft::Signed { version: None, .. }) => {
+                own.record.author() == other.record.author()
+            }
+            (Draft::Record(own), Draft::Record(other)) => precedence(own, other).is_ge(),
+            _ => false,
+        };
+        overwrites
+            && own.options == other.options
+            && own.options.expected.is_none()
+            && own.record.is_tombstone() == other.record.is_tombstone()
+    }
+
     /// Advances the put with the reply to its previous action.
     pub(crate) fn advance(
         &mut self,
@@ -128,7 +178,16 @@ impl<A: Address> Put<A> {
         cx: &mut Context<'_>,
     ) -> Step<Result<Written<A>, PutError>> {
         let next = match (mem::replace(&mut self.state, State::Queued), reply) {
-            (State::Queued, _) => self.check_clock(false, cx),
+            (State::Queued, _) => {
+                let has_own_dates = matches!(
+                    self.attempt.draft,
+                    Draft::Pair { .. } | Draft::Signed { .. }
+                );
+                if has_own_dates && cx.config.policy().trusts_peers {
+                    self.attempt.lifetime.permanence = Permanence::Expected;
+                }
+                self.check_clock(false, cx)
+            }
             (State::ReadingClocks, _) => self.check_clock(true, cx),
             (State::Reading(get), reply) => self.read(get, reply, cx),
             (State::Checking, Reply::Store(reply)) => self.on_checked(reply),
@@ -136,6 +195,7 @@ impl<A: Address> Put<A> {
             (State::Sending, Reply::Sent(Err(error))) => Err(error.into()),
             (State::Verifying(get, stored), reply) => self.verify(get, stored, reply, cx),
             (State::Pausing, _) => self.outbid(self.attempt.record.version(), cx.now),
+            (State::Throttled, _) => Ok(self.send()),
             (State::EndingLease(result), Reply::Store(StoreReply::LeaseEnded)) => {
                 return self.done(result);
             }
@@ -156,7 +216,8 @@ impl<A: Address> Put<A> {
     /// if this put has already tried to read their clocks.
     ///
     /// A version dated in the future must not reach any store, because once that date arrives it
-    /// would replace everything written in the meantime.
+    /// would replace everything written in the meantime. A permanent record is valid at any time, but a
+    /// version far ahead would cost each later write a retry, so it takes its date from the peers.
     fn check_clock(&mut self, has_asked: bool, cx: &mut Context<'_>) -> Next<A> {
         if self.attempt.record.kind() == Kind::Immutable || cx.contacts == 0 {
             return self.begin(cx);
@@ -166,6 +227,11 @@ impl<A: Address> Put<A> {
         let accepts = |peers_time| self.attempt.is_valid_at(peers_time, now);
         match cx.clocks.agreement(cx.now, accepts) {
             Agreement::Agreed => self.begin(cx),
+            Agreement::Disagreed if has_asked && self.attempt.lifetime.is_permanent() => {
+                let time = cx.clocks.time_of_contacts(cx.now);
+                self.attempt.use_clock_of_peers(time, cx.now);
+                self.begin(cx)
+            }
             Agreement::Disagreed if has_asked => Err(QueryError::WrongClock.into()),
             // No peer has reported its clock. Go ahead, and let the quorum decide.
             Agreement::Unknown if has_asked => {
@@ -176,15 +242,10 @@ impl<A: Address> Put<A> {
         }
     }
 
-    /// Applies the rate limit, then either reads the current version or proceeds to the check.
+    /// Either reads the current version, or proceeds to the check.
     fn begin(&mut self, cx: &mut Context<'_>) -> Next<A> {
-        self.limit_rate(cx)?;
-
         let attempt = &mut self.attempt;
         let network = cx.config.policy();
-        if attempt.is_pair() && network.keeps_pairs {
-            attempt.lifetime.permanence = Permanence::Expected;
-        }
 
         // If too few peers are reachable, read first instead of writing blindly. The put then fails
         // before it has changed anything.
@@ -199,44 +260,14 @@ impl<A: Address> Put<A> {
         Ok(self.check())
     }
 
-    /// Counts this put towards the rate limit of its slot. Writers have a stricter limit than
-    /// holders, to avoid sending a version that some holders accept and others refuse.
-    fn limit_rate(&self, cx: &mut Context<'_>) -> Result<(), PutErrorKind> {
-        let Attempt {
-            draft,
-            options,
-            record,
-            ..
-        } = &self.attempt;
-        let slot = record.slot();
-        let tokens = match (slot.kind, draft) {
-            (Kind::Immutable, _) => 0,
-            // Any reader can replay a finished record, which must not use up the owner's rate.
-            // Holders count only new versions, so leave the limit to them.
-            (Kind::Signed | Kind::Provider, Draft::Record(_)) => 0,
-            // A replay with a later expiry is a new version to the holders, for which all clients
-            // of this node share one rate. A client gets half of that rate.
-            (Kind::Application(_), _) if options.client.is_some() => 2,
-            _ => 1,
-        };
-
-        let source = options.client.unwrap_or(Source::UNKNOWN);
-        if cx.limits.available(&slot, source, cx.now.monotonic) < tokens {
-            return Err(PutErrorKind::RateLimited);
-        }
-        for _ in 0..tokens {
-            cx.limits.record(slot, source, cx.now.monotonic);
-        }
-        Ok(())
-    }
-
     fn get(&self, read: Read) -> Get<A> {
-        Get::new(Search {
+        let search = Search {
             key: self.attempt.record.key(),
             kind: self.attempt.record.kind(),
             read,
             quorum: None,
-        })
+        };
+        Get::new(search, true)
     }
 
     /// Advances the read of the current version, and signs its successor when the read is done.
@@ -354,7 +385,7 @@ impl<A: Address> Put<A> {
     /// Ends an attempt for which no read has found a newer version.
     fn judge(&mut self, stored: Stored<A>, cx: &mut Context<'_>) -> Next<A> {
         let attempt = &mut self.attempt;
-        let judgement = verdicts::judge(attempt, &stored, cx.now.unix);
+        let judgement = verdicts::judge(attempt, &stored, cx.now);
         // A pair is only sent after its lease is stored, so this attempt has sent nothing.
         if attempt.sets_pair() && matches!(judgement, Err(PutErrorKind::StoreFull)) {
             attempt.sent -= 1;
@@ -376,6 +407,7 @@ impl<A: Address> Put<A> {
                 self.outbid(self.attempt.record.version(), cx.now)
             }
             Judgement::Pause => Ok(self.wait(State::Pausing, Action::Sleep(RETRY_PAUSE))),
+            Judgement::Throttle => Ok(self.wait(State::Throttled, Action::Sleep(RETRY_PAUSE))),
         }
     }
 

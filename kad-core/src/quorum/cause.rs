@@ -20,7 +20,7 @@ pub enum Reason {
     TtlTooLong,
     /// According to the receiver's clock, the record has expired or is dated in the future.
     Clock,
-    /// The node is not part of a cluster, and so refuses a permanent pair.
+    /// The node is set up for an open network, and so refuses a permanent record.
     NotACluster,
     /// The record fails another check of the node.
     Invalid,
@@ -115,7 +115,7 @@ impl fmt::Display for Cause {
             Reason::KeyFull => write!(f, "{nodes} {has} too many entries under this key"),
             Reason::TtlTooLong => write!(f, "the TTL exceeds the limit of {count} peer{s}"),
             Reason::Clock => write!(f, "this node's clock disagrees with {count} peer{s}"),
-            Reason::NotACluster => write!(f, "{nodes} {is} not set up for a cluster"),
+            Reason::NotACluster => write!(f, "{nodes} {is} set up for an open network"),
             Reason::Invalid => write!(f, "it fails the checks of {nodes}"),
             Reason::Denied => write!(f, "the validator or the deny list of {nodes} refuses it"),
             Reason::Postponed => write!(f, "{count} validator{s} {has} postponed it"),

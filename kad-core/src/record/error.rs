@@ -38,8 +38,8 @@ pub enum RecordError {
     /// The [check](super::RecordType::check) of its type has failed for this reason. Messages do not
     /// carry the reason, so it is empty in the verdict of a peer.
     Invalid(#[cfg_attr(feature = "serde", serde(skip))] &'static str),
-    /// The node is not part of a cluster, and the key-value pair never expires. An open network also
-    /// refuses a pair that holders would drop before the maximum TTL.
+    /// The node is part of an open network, and the record never expires, or is a pair that holders would
+    /// drop before the maximum TTL.
     NotACluster,
 }
 
@@ -59,7 +59,7 @@ impl fmt::Display for RecordError {
             Self::FromTheFuture => "the record was issued in the future",
             Self::Denied => "the node's policy denies the record",
             Self::Postponed => "the node cannot validate the record yet",
-            Self::NotACluster => "only a cluster accepts the expiry of this pair",
+            Self::NotACluster => "only trusted peers accept the expiry of this record",
             Self::Invalid("") => "the record is not valid for its type",
             Self::Invalid(reason) => return write!(f, "invalid record: {reason}"),
         })

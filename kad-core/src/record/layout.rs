@@ -8,8 +8,9 @@
 //! typed      01 type  flags:1 subkey:32   version:8          expiry:8       length:2 key…  value…
 //! ```
 //!
-//! Flag bit 0 of a signed record marks a tombstone, which has no value. All other flags must be
-//! zero. The field after `length` is the *name* of the record, from which its key is derived.
+//! Flag bit 0 marks a tombstone, which has a signature and no value. Bit 1 marks a signed record that
+//! never expires, because it hides a permanent version; its field `expiry` has the end of its value. All
+//! other flags must be zero. The field after `length` is the *name* of the record, from which its key is derived.
 
 use alloc::vec::Vec;
 use core::ops::{Range, RangeInclusive};
@@ -46,6 +47,7 @@ pub const IMMUTABLE_HEADER_BYTES: usize = 3;
 
 const VERSION: u8 = 1;
 const TOMBSTONE: u8 = 1;
+const KEPT: u8 = 2;
 
 // The offsets of fields.
 const KIND: usize = 1;
@@ -146,7 +148,7 @@ pub(super) struct SignedFields<'a> {
     pub(super) version: u64,
     pub(super) issued: UnixTime,
     pub(super) expiry: UnixTime,
-    /// Only a key-value pair has this field.
+    /// Differs from `expiry` only in a key-value pair, and in a signed record that never expires.
     pub(super) end: UnixTime,
     /// `None` for a tombstone.
     pub(super) value: Option<&'a [u8]>,
@@ -195,6 +197,7 @@ impl RawRecord {
         }
         raw.expiry = match kind {
             Kind::Immutable => expiry,
+            Kind::Signed if raw.bytes[FLAGS] == KEPT => UnixTime::NEVER,
             Kind::Signed | Kind::Provider | Kind::KeyValue => raw.time_at(SIGNED_EXPIRY),
             Kind::Application(_) => raw.time_at(TYPED_EXPIRY),
         };
@@ -208,6 +211,7 @@ impl RawRecord {
                 None => Err(RecordError::UnknownKind),
             },
             (_, 0) => Ok(()),
+            (Kind::Signed, KEPT) if self.end() != UnixTime::NEVER => Ok(()),
             (_, TOMBSTONE) if self.is_signed() && self.value().is_empty() => Ok(()),
             _ => Err(RecordError::Malformed),
         }
@@ -231,12 +235,18 @@ impl RawRecord {
         let layout = Layout::of(fields.kind);
         let value = fields.value.unwrap_or_default();
         layout.check_sizes(fields.kind, fields.name, value)?;
-        let flags = if fields.value.is_some() { 0 } else { TOMBSTONE };
+        let is_kept = fields.kind == Kind::Signed && fields.end < fields.expiry;
+        let (flags, expiry) = match fields.value {
+            None => (TOMBSTONE, fields.expiry),
+            Some(_) if is_kept => (KEPT, fields.end),
+            Some(_) => (0, fields.expiry),
+        };
+
         let mut bytes = Vec::from([VERSION, fields.kind.to_u8(), flags]);
         bytes.extend(author.public().as_bytes());
         bytes.extend(fields.version.to_be_bytes());
         bytes.extend(fields.issued.as_secs().to_be_bytes());
-        bytes.extend(fields.expiry.as_secs().to_be_bytes());
+        bytes.extend(expiry.as_secs().to_be_bytes());
         if fields.kind == Kind::KeyValue {
             bytes.extend(fields.end.as_secs().to_be_bytes());
         }
@@ -308,11 +318,12 @@ impl RawRecord {
     }
 
     /// The time from which readers no longer get its value. That is its [`expiry`](Self::expiry),
-    /// except that holders keep a key-value pair after its end, to hide its predecessors.
+    /// except that holders may keep a pair or a signed record for longer, to hide its predecessors.
     #[must_use]
     pub fn end(&self) -> UnixTime {
         match self.kind() {
             Kind::KeyValue => self.time_at(END),
+            Kind::Signed => self.time_at(SIGNED_EXPIRY),
             _ => self.expiry,
         }
     }
@@ -388,20 +399,32 @@ impl RawRecord {
     /// The time that must not be in the future: when the record was [issued](Self::issued), or the
     /// version of a key-value pair if that is later. Any peer may write a pair, so no version may
     /// be out of reach of the next writer.
+    ///
+    /// Only trusted peers store a record that never expires, and they outbid any version. A permanent
+    /// record has no date at all, so that no clock can hide it.
     #[must_use]
     pub fn date(&self) -> Option<UnixTime> {
-        let issued = self.issued()?;
-        match self.kind() {
-            Kind::KeyValue => Some(issued.max(UnixTime::from_micros(self.version()))),
-            _ => Some(issued),
+        let issued = self.issued().filter(|_| self.end() != UnixTime::NEVER)?;
+        if self.kind() == Kind::KeyValue && self.expiry != UnixTime::NEVER {
+            return Some(issued.max(UnixTime::from_micros(self.version())));
         }
+        Some(issued)
     }
 
-    /// Whether the record was signed by a clock that was more than [`MAX_CLOCK_SKEW`] ahead of
-    /// `now`. A node has such a record only if its own clock has gone back.
+    /// Whether the record has a TTL, and was signed by a clock that was more than [`MAX_CLOCK_SKEW`]
+    /// ahead of `now`. A node has such a record only if its own clock has gone back.
     #[must_use]
     pub fn is_postdated(&self, now: UnixTime) -> bool {
-        self.issued() > Some(now + MAX_CLOCK_SKEW)
+        self.end() != UnixTime::NEVER && self.issued() > Some(now + MAX_CLOCK_SKEW)
+    }
+
+    /// Whether this is a pair that no writer of an open network could outbid. Such a pair is valid if it
+    /// never expires, but must not be taken from a stranger.
+    #[must_use]
+    pub fn is_out_of_reach(&self, now: UnixTime) -> bool {
+        self.kind() == Kind::KeyValue
+            && self.expiry == UnixTime::NEVER
+            && UnixTime::from_micros(self.version()) > now + MAX_CLOCK_SKEW
     }
 
     /// Whether a holder that has sent this record must have another clock than this node, which

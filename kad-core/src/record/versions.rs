@@ -25,7 +25,7 @@ pub fn next_version_number(previous: u64, clock: Duration) -> u64 {
 /// The version of a signed record that follows `previous`; a `value` of `None` deletes it.
 ///
 /// The new version expires no earlier than `previous`, or holders that missed it would bring the
-/// old version back.
+/// old version back. No TTL can outlast a permanent predecessor, which therefore sets no dates.
 #[must_use]
 pub fn next_version<'a>(
     previous: Option<&Record>,
@@ -35,7 +35,8 @@ pub fn next_version<'a>(
     rules: &Rules,
     now: UnixTime,
 ) -> SignedVersion<'a> {
-    let dated = previous.filter(|previous| !previous.is_postdated(now));
+    let dated = previous
+        .filter(|previous| !previous.is_postdated(now) && previous.expiry() != UnixTime::NEVER);
     let issued = next_issued(dated, now);
     let expiry = match value {
         None => issued + rules.max_ttl,
@@ -146,8 +147,8 @@ pub fn is_republishable(
 }
 
 /// Signs the name, version and value of a signed record, a provider record or a key-value pair
-/// with this key and these rules, to last for `ttl` from `now` on. A permanent pair stays
-/// permanent with [`Duration::MAX`].
+/// with this key and these rules, to last for `ttl` from `now` on. With [`Duration::MAX`], a pair
+/// or a signed record is permanent.
 ///
 /// # Errors
 /// [`RecordError::UnknownKind`] for the other kinds, and the errors of [`Record::signed`].
@@ -211,21 +212,19 @@ fn sign_as(
     now: UnixTime,
 ) -> Result<Record, RecordError> {
     let end = now + ttl;
-    let (key, expiry) = match record.kind() {
-        Kind::Signed => (super::signed_key(signer.node_id(), record.name()), end),
-        Kind::Provider => (record.derive_key(), end),
-        Kind::KeyValue if record.expiry() == UnixTime::NEVER => {
-            (record.derive_key(), UnixTime::NEVER)
-        }
+    let expiry = match record.kind() {
+        Kind::Immutable | Kind::Application(_) => return Err(RecordError::UnknownKind),
+        _ if record.expiry().max(end) == UnixTime::NEVER => UnixTime::NEVER,
+        Kind::Signed | Kind::Provider => end,
         Kind::KeyValue => {
             // The pair may be from a network with longer TTLs.
             let longest = now + rules.max_ttl;
-            (
-                record.derive_key(),
-                record.expiry().clamp(longest, longest + MAX_CLOCK_SKEW),
-            )
+            record.expiry().clamp(longest, longest + MAX_CLOCK_SKEW)
         }
-        Kind::Immutable | Kind::Application(_) => return Err(RecordError::UnknownKind),
+    };
+    let key = match record.kind() {
+        Kind::Signed => super::signed_key(signer.node_id(), record.name()),
+        _ => record.derive_key(),
     };
     let fields = SignedFields {
         kind: record.kind(),

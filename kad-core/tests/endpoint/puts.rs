@@ -137,14 +137,13 @@ fn a_concurrent_compare_and_swap_succeeds_only_if_its_value_prevails() {
 }
 
 #[test]
-fn rapid_versions_are_rate_limited() {
+fn rapid_versions_wait_for_the_rate_of_their_holders() {
     let mut medium = Medium::new(config(), 1).with_nodes(3);
-    let error = (1..40).find_map(|version| {
-        medium
-            .put(0, &medium.signed(9, version, b""), PutOptions::default())
-            .err()
-    });
-    assert_eq!(error, Some(PutErrorKind::RateLimited));
+    for version in 1..40 {
+        let record = medium.signed(9, version, b"");
+        let written = medium.put(0, &record, PutOptions::default()).unwrap();
+        assert_eq!(written.version, version);
+    }
 }
 
 #[test]

@@ -225,6 +225,7 @@ impl Choices<'_> {
                             Read::All,
                         ][self.below(5)],
                         quorum: self.quorum(),
+                        allow_stale: false,
                     },
                     Command::Put { .. } => Command::Put {
                         draft: self.draft(),

@@ -85,6 +85,7 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
                     kind,
                     read,
                     quorum: None,
+                    allow_stale: false,
                 },
             );
             assert!(

@@ -358,6 +358,7 @@ fn read_large_values(world: &mut Simulation, prepare: impl Fn(&mut Simulation)) 
                     kind,
                     read,
                     quorum: None,
+                    allow_stale: false,
                 },
             )
         };

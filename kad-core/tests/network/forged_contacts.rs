@@ -154,6 +154,7 @@ impl World {
             kind,
             read,
             quorum: None,
+            allow_stale: false,
         });
         let mut timer = now.monotonic;
         loop {

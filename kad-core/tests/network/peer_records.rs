@@ -259,6 +259,7 @@ fn a_quorum_read_over_a_stalled_link_finds_the_newest_version() {
                 kind,
                 read,
                 quorum: None,
+                allow_stale: false,
             },
         );
         let Ok(outcome::Found { records, .. }) = outcome else {

@@ -89,6 +89,7 @@ fn find(world: &mut Simulation, node: u32, record: &Record, read: Read) -> Vec<R
         kind: record.kind(),
         read,
         quorum: None,
+        allow_stale: false,
     };
     match world.ask(node, command).0 {
         Ok(outcome::Found { records, .. }) => records,
@@ -246,6 +247,7 @@ fn a_count_of_replicas_transfers_no_records() {
         kind: Kind::Signed,
         read: Read::CountReplicas,
         quorum: None,
+        allow_stale: false,
     };
     let Ok(outcome::Found {
         records, holders, ..

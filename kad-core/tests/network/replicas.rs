@@ -39,6 +39,7 @@ fn is_found(world: &mut Simulation, node: u32, record: &Record) -> bool {
         kind: Kind::Immutable,
         read: Read::First,
         quorum: None,
+        allow_stale: false,
     };
     matches!(world.ask(node, command).0, Ok(outcome::Found { records, .. }) if !records.is_empty())
 }

@@ -15,6 +15,7 @@ fn false_alarms(world: &mut Simulation, nodes: u32, reads: u32) -> u64 {
             kind,
             read: Read::First,
             quorum: None,
+            allow_stale: false,
         };
         let _ = world.ask::<outcome::Found<_>>(read % nodes, command);
     }

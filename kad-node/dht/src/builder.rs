@@ -210,7 +210,7 @@ impl Builder {
 
     /// Sets the kind of network. The kind determines whether peers can use the whole store or get
     /// quotas, whether an unreachable node still counts as a holder when a write's quorum is
-    /// calculated, and whether key-value pairs can be [permanent](crate::Retention). It is saved in
+    /// calculated, and whether records can be [permanent](crate::Retention). It is saved in
     /// the data directory on the first start, and after that only this setting changes it. In an open
     /// network, the permanent pairs in the store become leases of this node.
     ///

@@ -19,7 +19,7 @@ mod table_dump;
 mod tests;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::QueryError;
+use kad_core::{Contact, QueryError};
 use kad_net::quic::NodeAddress;
 use tokio::time::Instant;
 
@@ -133,6 +133,21 @@ impl Diagnostics<'_> {
             }
         };
         Ok(crawler.report(!self.node.is_client(), stopped, started.elapsed()))
+    }
+
+    /// The peers that a crawl reaches.
+    pub(crate) async fn reachable_peers(self) -> Result<Vec<Contact<NodeAddress>>, NodeError> {
+        let contacts = self.node.peers().contacts().await?;
+        let contacts = contacts.into_iter().map(|(_, contact)| contact);
+        let mut crawler = Crawler::new(self.node.id(), DEFAULT_MAX_NODES, contacts);
+        self.run_crawler(&mut crawler, DEFAULT_PARALLEL, |_| {})
+            .await?;
+
+        let nodes = crawler.nodes.into_iter();
+        let alive = nodes.filter(|(_, node)| node.state.is_alive());
+        Ok(Vec::from_iter(
+            alive.map(|(id, node)| Contact::new(id, node.address)),
+        ))
     }
 
     /// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is

@@ -14,7 +14,7 @@ use kad_net::quic::BindError;
 use kad_store::StoreError;
 
 use crate::peers::PeerError;
-use crate::{Refusal, ReplicaCount};
+use crate::{Refusal, ReplicaCount, Stale};
 
 /// Why a node could not be started. No task is left running.
 #[derive(Debug, thiserror::Error)]
@@ -136,8 +136,8 @@ pub enum NodeError {
     /// The record is invalid, for instance too large.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// Too few nodes have acknowledged a write, or have answered a read that has found nothing. The
-    /// message names the most frequent cause.
+    /// Too few nodes have acknowledged a write, or have answered a read. The message names the most
+    /// frequent cause.
     #[error("{shortfall}")]
     QuorumNotMet {
         /// The missing acknowledgements or answers, and their cause.
@@ -145,6 +145,8 @@ pub enum NodeError {
         /// The replicas that a write has made, which stay until they expire; `None` if nothing was
         /// sent.
         replicas: Option<Box<ReplicaCount>>,
+        /// The value that a read has found; see [`stale`](Self::stale).
+        stale: Option<Box<Stale>>,
     },
     /// This node could not lease the record. Other nodes may have stored it.
     #[error(
@@ -169,8 +171,9 @@ pub enum NodeError {
         /// The newest version that a holder reported; `None` if the record does not exist.
         current: Option<u64>,
     },
-    /// The rate limit is exceeded: 1 write/s per key, with a burst of 14.
-    #[error("rate limit exceeded: 1 write/s per key; wait a second before the next write")]
+    /// An open network takes 1 write/s per key, with a burst of 14, and the turn of this write has not
+    /// come within 60 s.
+    #[error("rate limit exceeded: 1 write/s per key; write the record less often")]
     RateLimited,
     /// A write has failed for this reason after the record was sent. Some nodes may have stored the
     /// new version, which may still spread to the other holders and reach readers. This node
@@ -227,6 +230,15 @@ impl NodeError {
         }
     }
 
+    /// The value that a read has found without its quorum, if it has found one.
+    #[must_use]
+    pub fn stale(&self) -> Option<&Stale> {
+        match self {
+            Self::QuorumNotMet { stale, .. } => stale.as_deref(),
+            _ => None,
+        }
+    }
+
     /// Whether the operation has failed because this node reaches no storing peer.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
@@ -260,6 +272,7 @@ impl From<QueryError> for NodeError {
             QueryError::QuorumNotMet(shortfall) => Self::QuorumNotMet {
                 shortfall,
                 replicas: None,
+                stale: None,
             },
             QueryError::Undecided => Self::Undecided,
             error => Self::Query(error),
@@ -283,6 +296,7 @@ impl From<PutErrorKind> for NodeError {
             } => Self::QuorumNotMet {
                 shortfall,
                 replicas: Some(replicas),
+                stale: None,
             },
             PutErrorKind::StoreFull => Self::StoreFull,
             PutErrorKind::StoreFailed => Self::NotLeased,

@@ -87,7 +87,7 @@ pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
 pub use self::node::operations::{Get, Put, Watch};
 pub use self::node::{
     Answers, CallError, Change, Closest, DEFAULT_TTL, Handover, Node, NodeLocation, Pair,
-    PeerAnswer, Pong, Provider, ReplicaCount, ShutdownReport, SignedValue, Stored, Value,
+    PeerAnswer, Pong, Provider, ReplicaCount, ShutdownReport, SignedValue, Stale, Stored, Value,
     topic_key,
 };
 pub use self::peer::Peer;

@@ -26,6 +26,7 @@ mod results;
 mod roster;
 mod set_aside;
 mod signed;
+mod stale;
 mod survey;
 mod typed;
 mod watch;
@@ -69,12 +70,14 @@ pub use self::many::{BatchReport, KeyOutcome};
 pub use self::peers::{Ban, Peers};
 pub use self::query::{Answers, PeerAnswer};
 pub use self::readiness::NotReady;
+pub(crate) use self::records::ReadOptions;
 pub use self::records::topic_key;
 pub use self::results::{
     Closest, Pair, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
 };
 pub use self::roster::{RecoverError, Roster};
 pub use self::set_aside::{SetAside, SetAsideRecord};
+pub use self::stale::Stale;
 pub(super) use self::typed::CatchPanics;
 pub use self::watch::Change;
 pub(crate) use self::watch::Subscriptions;

@@ -16,7 +16,7 @@ import { readOne } from "./quorum/read.js";
 import { checkValue } from "./record/build.js";
 import { Kind } from "./record/layout.js";
 import type { RecordType } from "./record/type.js";
-import type { Change, Options, PutOptions, Stored, Watch } from "./results.js";
+import type { Change, Options, PutOptions, ReadOptions, Stored, Watch } from "./results.js";
 import { reportChanges } from "./watch/events.js";
 import { Watches } from "./watch/watches.js";
 
@@ -103,7 +103,7 @@ export class Client {
   }
 
   /** Reads the newest version of a pair; `null` if a quorum confirms that there is no value. */
-  async get(key: Data, options: Options = {}): Promise<Pair | null> {
+  async get(key: Data, options: ReadOptions = {}): Promise<Pair | null> {
     return readOne(this.#context, pairTarget(key), toPair, options);
   }
 
@@ -114,7 +114,7 @@ export class Client {
   }
 
   /** Reports the current version of a pair, and then each newer version, deletion and expiry. */
-  watch(key: Data, options: Options = {}): Watch<Change<Pair>> {
+  watch(key: Data, options: ReadOptions = {}): Watch<Change<Pair>> {
     return this.#watches.open(pairTarget(key), reportChanges(toPair), options);
   }
 

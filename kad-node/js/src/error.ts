@@ -14,7 +14,8 @@ const HINTS = {
   no_space: "wait for records to expire, or ask the operator to raise --gateway-write",
   precondition_failed: "read the record again, and pass its version as `expected`",
   quorum_not_met: "too few gateways or nodes are reachable; try again later",
-  rate_limited: "send fewer requests; a key allows 1 write/s, with a burst of 16",
+  rate_limited:
+    "send fewer requests; a key of an open network allows 1 write/s, with a burst of 16",
   too_large: "split the value into several records",
   unauthorized: "pass the output of 'kad-node admin token --gateway' as the option `token`",
   unavailable: "try again later",
@@ -34,6 +35,7 @@ interface Details extends ErrorOptions {
   hint?: string;
   maySpread?: boolean;
   version?: bigint;
+  stale?: unknown;
 }
 
 /** A failed operation. */
@@ -47,6 +49,8 @@ export class KadError extends Error {
   readonly maySpread: boolean;
   /** With `precondition_failed`: the current version, which may be a deletion; 0 for no record. */
   readonly version: bigint | undefined;
+  /** What a failed read would have returned with `allowStale`, if it has found a value. */
+  readonly stale: unknown;
   /** If gateways have failed, `errors` has the error of each. A `check` may throw any cause. */
   declare readonly cause?: Partial<Error> & { errors?: KadError[] };
 
@@ -56,6 +60,7 @@ export class KadError extends Error {
     this.hint = details.hint ?? HINTS[code];
     this.maySpread = details.maySpread ?? false;
     this.version = details.version;
+    this.stale = details.stale;
   }
 }
 

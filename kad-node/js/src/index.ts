@@ -25,6 +25,7 @@ export type {
   Listing,
   Options,
   PutOptions,
+  ReadOptions,
   Stored,
   Value,
   Watch,

@@ -2,7 +2,9 @@
 
 import { KadError } from "./error.js";
 
-/** Throws unless `options` is an object with only known keys. The default suits reads and watches. */
+export const READ_OPTIONS = ["allowStale", "signal"];
+
+/** Throws unless `options` is an object with only known keys. */
 export function checkOptions(options: object, known = ["signal"]): void {
   const hint = `check the arguments; the options are { ${known.join(", ")} }`;
 

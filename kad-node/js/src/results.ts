@@ -8,12 +8,22 @@ export interface Options {
   signal?: AbortSignal;
 }
 
+/** The options of a read or a watch of a record that can change. */
+export interface ReadOptions extends Options {
+  /**
+   * Whether a read without its quorum returns what it has found, with `confirmed: false`. A newer
+   * version or a deletion may then exist. Default: the read fails.
+   */
+  allowStale?: boolean;
+}
+
 /** The options of a write. */
 export interface PutOptions extends Options {
   /**
    * Seconds until the value expires. Default: the maximum TTL for pairs, and otherwise 24 hours.
    *
-   * A signed record never expires before its predecessor. After a delete, it lasts as long as the
+   * A signed record never ends before the TTL of its predecessor. After a delete by this client,
+   * it lasts as long as the
    * tombstone (the maximum TTL), whatever `ttl` says. For presence, announce a provider instead.
    */
   ttl?: number;

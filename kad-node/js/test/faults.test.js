@@ -81,7 +81,7 @@ test("200 concurrent reads pass a rate limit, and do not pile up at a hanging ga
   assert.equal(hanging.peak, 6);
 });
 
-test("an unconfirmed read returns a value, but never an absence", async (t) => {
+test("an unconfirmed read fails, or on request returns a value but never an absence", async (t) => {
   const network = new FakeNetwork(t);
   const dht = network.client();
   await dht.put("key", "value");
@@ -89,9 +89,20 @@ test("an unconfirmed read returns a value, but never an absence", async (t) => {
   const [value, tombstone] = network.log;
 
   network.setFaults(() => values([value], { coverage: UNCONFIRMED }));
-  assert.equal((await dht.get("key")).confirmed, false);
+  await assert.rejects(dht.get("key"), (error) => {
+    assert.deepEqual([error.code, error.stale.text()], ["quorum_not_met", "value"]);
+    return true;
+  });
+  assert.equal((await dht.get("key", { allowStale: true })).confirmed, false);
+
+  const strict = dht.watch("key");
+  const lenient = dht.watch("key", { allowStale: true });
+  assert.equal((await strict.next()).value.type, "error");
+  assert.equal((await lenient.next()).value.record.confirmed, false);
+  await Promise.all([strict.return(), lenient.return()]);
+
   network.setFaults(() => values([tombstone], { coverage: UNCONFIRMED }));
-  await assert.rejects(dht.get("key"), { code: "quorum_not_met" });
+  await assert.rejects(dht.get("key", { allowStale: true }), { code: "quorum_not_met" });
 });
 
 test("a write that only a minority acknowledges fails, and may spread", async (t) => {

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from ._types import Providers, Record, parse
+
 
 class KadError(Exception):
     """A failed call. `code` is the stable code of the HTTP API; `detail` and `hint` are for people."""
@@ -12,6 +14,8 @@ class KadError(Exception):
     """Whether a failed write of a pair, a record or an announcement was sent, so that readers may still get it."""
     reference: str | None = None
     """The reference of a stored file, if only the write of its name has failed."""
+    stale: Record | Providers | None = None
+    """What a read without its quorum would have returned with `allow_stale`."""
     _problem: dict[str, Any] | None = None
 
     def __init__(self, code: str, detail: str, hint: str | None = None) -> None:
@@ -54,7 +58,7 @@ class Unavailable(KadError):
 
 
 class QuorumNotMet(Unavailable):
-    """Too few nodes have acknowledged a write; `replicas` has their number."""
+    """Too few nodes have answered a read, or have acknowledged a write; see `stale` and `replicas`."""
 
 
 class NotRunning(Unavailable):
@@ -103,6 +107,8 @@ def from_problem(problem: dict[str, Any]) -> KadError:
     error.replicas = (problem.get("replicas") or {}).get("replicas")
     error.may_spread = problem.get("may_spread", False)
     error.reference = problem.get("reference")
+    if stale := problem.get("stale"):
+        error.stale = Providers(stale) if "providers" in stale else parse(Record, stale)
     error._problem = problem
     return error
 

@@ -36,24 +36,31 @@ class Pairs:
 
         Args:
             ttl: Lets the value expire, in seconds or as a text such as "24h". By default it stays until a node
-                overwrites or deletes it: a cluster keeps it for good, and elsewhere the node republishes it.
+                overwrites or deletes it: trusted nodes keep it for good; in an open network the node republishes it.
             republish: Republishes it despite `ttl`, which then is the time for which it outlasts the node.
             quorum: The nodes that must acknowledge; by default a majority of the replica set.
             wait_for_all: Waits for the whole replica set. By default the write finishes in the background.
 
         Raises:
-            Unavailable: If too few nodes have answered, or 1 write/s per key is exceeded; see `may_spread`.
+            Unavailable: If too few nodes have answered; see `may_spread`.
         """
         body = value.encode() if isinstance(value, str) else value
         query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
         return parse(Written, await self._client.json("PUT", f"/v1/kv/{segment(key)}", query, body))
 
-    async def get(self, key: str | bytes, *, quorum: int | None = None) -> Record:
-        """Reads the value of a key, with its `writer`. Raises `NotFound`, also after a deletion or an expiry.
+    async def get(self, key: str | bytes, *, quorum: int | None = None, allow_stale: bool = False) -> Record:
+        """Reads the value of a key, with its `writer`.
 
-        `confirmed` says whether `quorum` nodes have answered; by default enough to overlap with a write.
+        Args:
+            quorum: The nodes that must answer; by default enough to overlap with a write.
+            allow_stale: If fewer nodes answer, returns what they have, with `confirmed` False. It may be outdated.
+
+        Raises:
+            NotFound: Also after a deletion or an expiry.
+            QuorumNotMet: If too few nodes have answered; `stale` has what they have.
         """
-        async with self._client.call("GET", f"/v1/kv/{segment(key)}", {"quorum": quorum}) as exchange:
+        query = dict(quorum=quorum, allow_stale=allow_stale)
+        async with self._client.call("GET", f"/v1/kv/{segment(key)}", query) as exchange:
             return read_record(exchange.headers, exchange.version, await exchange.read())
 
     async def delete(self, key: str | bytes, *, quorum: int | None = None, wait_for_all: bool = False) -> Written:
@@ -90,7 +97,7 @@ class Pairs:
         return batches.results((key for key, _ in given), lambda outcome: parse(Written, outcome["written"]))
 
     async def get_many(
-        self, keys: Iterable[str | bytes], *, quorum: int | None = None
+        self, keys: Iterable[str | bytes], *, quorum: int | None = None, allow_stale: bool = False
     ) -> dict[str | bytes, Record | None]:
         """Reads any number of keys as `get` does, and returns the record of each key; None if it has no value.
 
@@ -103,16 +110,18 @@ class Pairs:
         given = list(keys)
         distinct = dict.fromkeys(map(to_bytes, given))
 
-        batches = Batches(self._client, "/v1/batch/kv/get", {"quorum": quorum}, is_write=False)
+        query = dict(quorum=quorum, allow_stale=allow_stale)
+        batches = Batches(self._client, "/v1/batch/kv/get", query, is_write=False)
         await batches.send((key, encode(key)) for key in distinct)
         return batches.results(given, lambda outcome: parse(Record, outcome["record"]) if "record" in outcome else None)
 
     async def watch(
-        self, key: str | bytes, *, after: int = 0, on_status: OnStatus | None = None
+        self, key: str | bytes, *, after: int = 0, allow_stale: bool = False, on_status: OnStatus | None = None
     ) -> AsyncGenerator[Record, None]:
         """Yields the current value of a key and each change, deletion and expiry, as `watch_record` does."""
         route = f"/v1/watch/kv/{segment(key)}"
-        events = self._client.events("GET", route, headers={"Last-Event-ID": after}, on_status=on_status)
+        query = dict(allow_stale=allow_stale)
+        events = self._client.events("GET", route, query, headers={"Last-Event-ID": after}, on_status=on_status)
         async with aclosing(events):
             async for event in events:
                 yield parse(Record, event)

@@ -34,23 +34,28 @@ class Records:
         Args:
             if_version: The version that the record must have; 0 for a new record. A deleted record has the
                 version of its deletion. The comparison is atomic among the clients of this node.
-            ttl: Lets the record expire, in seconds or as a text such as "24h". By default the node republishes it.
+            ttl: Lets the record expire, in seconds or as a text such as "24h". By default trusted nodes keep it for
+                good, and in an open network the node republishes it.
             republish: Republishes it despite `ttl`, which then is the time for which it outlasts the node.
             quorum: The nodes that must acknowledge; by default a majority of the replica set.
             wait_for_all: Waits for the whole replica set. By default the write finishes in the background.
 
         Raises:
             Conflict: If the record has another version than `if_version`.
-            Unavailable: If too few nodes have answered, or 1 write/s per key is exceeded; see `may_spread`.
+            Unavailable: If too few nodes have answered; see `may_spread`.
         """
         route = f"/v1/records/{segment(name)}"
         query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
         body = value.encode() if isinstance(value, str) else value
         return parse(Written, await self._client.json("PUT", route, query, body, _condition(if_version)))
 
-    async def get_record(self, record: str, *, quorum: int | None = None) -> Record:
-        """Reads a record by its key, by `NAME@OWNER`, or by `NAME` on its own node. Raises `NotFound` or `Deleted`."""
-        async with self._client.call("GET", f"/v1/records/{segment(record)}", {"quorum": quorum}) as exchange:
+    async def get_record(self, record: str, *, quorum: int | None = None, allow_stale: bool = False) -> Record:
+        """Reads a record by its key, by `NAME@OWNER`, or by `NAME` on its own node. Raises `NotFound` or `Deleted`.
+
+        The options are those of `get`.
+        """
+        query = dict(quorum=quorum, allow_stale=allow_stale)
+        async with self._client.call("GET", f"/v1/records/{segment(record)}", query) as exchange:
             return read_record(exchange.headers, exchange.version, await exchange.read())
 
     async def delete_record(
@@ -62,16 +67,18 @@ class Records:
         return parse(Written, await self._client.json("DELETE", route, query, headers=_condition(if_version)))
 
     async def watch_record(
-        self, record: str, *, after: int = 0, on_status: OnStatus | None = None
+        self, record: str, *, after: int = 0, allow_stale: bool = False, on_status: OnStatus | None = None
     ) -> AsyncGenerator[Record, None]:
         """Yields the current version of a record or a name if it is above `after`, and then each change and expiry.
 
         The record need not exist yet. Versions that follow each other quickly may be skipped. A watch logs failures
         of the network and continues; it raises `NotRunning` when the node stops. `on_status` is called with the
         error of each failed read, and with None once the watch has recovered and has yielded any missed change.
+        In between, it yields versions only with `allow_stale`.
         """
         route = f"/v1/records/{segment(record)}/watch"
-        events = self._client.events("GET", route, headers={"Last-Event-ID": after}, on_status=on_status)
+        query = dict(allow_stale=allow_stale)
+        events = self._client.events("GET", route, query, headers={"Last-Event-ID": after}, on_status=on_status)
         async with aclosing(events):
             async for event in events:
                 yield parse(Record, event)
@@ -99,16 +106,19 @@ class Records:
         query = dict(quorum=quorum, wait_for_all=wait_for_all)
         return parse(Written, await self._client.json("DELETE", f"/v1/providers/{segment(topic)}", query))
 
-    async def providers(self, topic: str, *, limit: int = 100, quorum: int | None = None) -> Providers:
+    async def providers(
+        self, topic: str, *, limit: int = 100, quorum: int | None = None, allow_stale: bool = False
+    ) -> Providers:
         """Lists the providers of a topic or a service; of more than `limit` (up to 1,000), a random choice."""
-        query = dict(limit=limit, quorum=quorum)
+        query = dict(limit=limit, quorum=quorum, allow_stale=allow_stale)
         return Providers(await self._client.json("GET", f"/v1/providers/{segment(topic)}", query))
 
     async def watch_providers(
-        self, topic: str, *, limit: int = 100, on_status: OnStatus | None = None
+        self, topic: str, *, limit: int = 100, allow_stale: bool = False, on_status: OnStatus | None = None
     ) -> AsyncGenerator[Providers, None]:
         """Yields the list of `providers` now and after each change. Raises `NotRunning` when the node stops."""
         route = f"/v1/providers/{segment(topic)}/watch"
-        async with aclosing(self._client.events("GET", route, {"limit": limit}, on_status=on_status)) as events:
+        query = dict(limit=limit, allow_stale=allow_stale)
+        async with aclosing(self._client.events("GET", route, query, on_status=on_status)) as events:
             async for event in events:
                 yield Providers(event)

@@ -105,7 +105,7 @@ class Record:
     deleted: bool
     expired: bool
     confirmed: bool
-    """Whether a read quorum has answered. If not, a newer version may exist."""
+    """Whether a read quorum has answered. Only `allow_stale` returns a version without that."""
     writer: str | None
     """The id of the node that has written the value of a pair."""
     expires: datetime | None

@@ -50,6 +50,7 @@ impl Problem {
             replicas: None,
             reference: None,
             may_spread: false,
+            stale: None,
         }
     }
 
@@ -202,6 +203,7 @@ impl From<NodeError> for Problem {
             NodeError::QuorumNotMet {
                 shortfall,
                 ref replicas,
+                ref stale,
             } => {
                 let reason = shortfall.cause.map(|cause| cause.reason);
                 let code = match reason {
@@ -214,7 +216,7 @@ impl From<NodeError> for Problem {
                 if shortfall.cause.is_some_and(|cause| {
                     cause.reason == Reason::Full && cause.kind == kad_core::Kind::KeyValue
                 }) {
-                    hint = format!("{hint}; in a cluster, {TOMBSTONES_REMEDY}");
+                    hint = format!("{hint}; among trusted nodes, {TOMBSTONES_REMEDY}");
                 }
 
                 // Suggest a lower `--quorum` only where it would help. File reads have no quorum,
@@ -236,7 +238,9 @@ impl From<NodeError> for Problem {
 
                 // Do not suggest relying on a single subnet, which may be hostile.
                 let is_one_subnet = shortfall.counts_subnets && attainable == 1;
-                if attainable > 0 && !is_one_subnet && !reads_file && reason != Some(Reason::Clock)
+                if stale.is_some() {
+                    hint = format!("{hint}; or accept a value that may be outdated with --allow-stale");
+                } else if attainable > 0 && !is_one_subnet && !reads_file && reason != Some(Reason::Clock)
                 {
                     hint = format!("{hint}; or accept fewer nodes with --quorum {attainable}");
                 }
@@ -282,7 +286,7 @@ impl From<PairsError> for Problem {
             PairsError::UnknownNetworkKind => Self::new(Code::QuorumNotMet, error)
                 .with_hint("check that the bootstrap nodes are running, or give --network-kind"),
             PairsError::NotACluster => Self::new(Code::Conflict, error)
-                .with_hint("outside a cluster, a tombstone expires after the maximum TTL"),
+                .with_hint("in an open network, a tombstone expires after the maximum TTL"),
             _ => Self::new(Code::Internal, error),
         }
     }

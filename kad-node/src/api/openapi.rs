@@ -159,15 +159,16 @@ fn operations() -> Vec<Operation> {
             .query::<WriteQuery>().batch::<PutOutcome>(pair(), MAX_BATCH_PAIRS),
         op("post /v1/batch/kv/get", "getPairs", "Read the values of many keys; the read-only token allows it")
             .query::<ReadQuery>().batch::<GetOutcome>(schema::<TextOrBase64>(), MAX_BATCH_KEYS),
-        op("get /v1/keys", "listKeys", "List the keys of the cluster, or else of this node, as JSON Lines of ListedKey")
+        op("get /v1/keys", "listKeys", "List the keys of a trusted network, or else of this node, as JSON Lines of ListedKey")
             .query::<PrefixQuery>().content(200, "application/x-ndjson", binary()),
-        op("get /v1/pairs", "exportPairs", "Export the pairs of the cluster, or else of this node, as JSON Lines")
+        op("get /v1/pairs", "exportPairs", "Export the pairs of a trusted network, or else of this node, as JSON Lines")
             .query::<PrefixQuery>().content(200, "application/x-ndjson", binary()),
         op("post /v1/pairs", "importPairs", "Store the pairs of an export as new versions; it fails unless every unexpired line is stored")
-            .body().all_or_problem(schema::<Imported>()),
-        op("delete /v1/tombstones", "dropTombstones", "Free the space of deleted pairs on all nodes of a cluster")
+            .query::<ImportQuery>().body().all_or_problem(schema::<Imported>()),
+        op("delete /v1/tombstones", "dropTombstones", "Free the space of deleted pairs on all nodes of a trusted network")
             .query::<TombstonesQuery>().json::<DroppedTombstones>(200),
-        op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem), recovered").resumable(),
+        op("get /v1/watch/kv/{pair}", "watchPair", "Events: record (Record), problem (Problem), recovered")
+            .query::<WatchQuery>().resumable(),
 
         op("post /v1/records", "postSignedRecord", "Store a record that the client has signed; it is not republished")
             .query::<QuorumQuery>().body().json::<Written>(200),
@@ -177,7 +178,8 @@ fn operations() -> Vec<Operation> {
             .query::<WriteQuery>().conditional().body().json::<Written>(200),
         op("delete /v1/records/{record}", "deleteRecord", "Delete a signed record")
             .query::<QuorumQuery>().conditional().json::<Written>(200),
-        op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem), recovered").resumable(),
+        op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem), recovered")
+            .query::<WatchQuery>().resumable(),
 
         op("get /v1/providers/{topic}", "listProviders", "List providers").query::<ProvidersQuery>().json::<Providers>(200),
         op("put /v1/providers/{topic}", "provide", "Announce this node, with the body as a payload of up to 1 KiB")

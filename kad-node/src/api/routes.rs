@@ -20,6 +20,7 @@ mod records;
 mod roster;
 mod services;
 mod set_aside;
+mod stale;
 mod tunnels;
 
 use std::time::Duration;

@@ -130,12 +130,16 @@ pub(crate) struct ReadQuorumArgs {
     /// Answers that confirm the read [default: enough to overlap with a write]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
     pub(crate) quorum: Option<u8>,
+    /// If too few nodes answer, print what they have, which may be outdated
+    #[arg(long)]
+    pub(crate) allow_stale: bool,
 }
 
 impl ReadQuorumArgs {
     pub(crate) const fn query(&self) -> ReadQuery {
         ReadQuery {
             quorum: self.quorum,
+            allow_stale: self.allow_stale,
         }
     }
 }

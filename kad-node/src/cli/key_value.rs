@@ -28,8 +28,8 @@ Examples:
   kad-node put city Paris
   kad-node put session/42 - --ttl 1h < session.json
 
-Without --ttl, the value stays until a node overwrites or deletes it: a cluster keeps it for good, and \
-elsewhere the running node republishes it.
+Without --ttl, the value stays until a node overwrites or deletes it: trusted nodes keep it for good, and \
+in an open network the running node republishes it.
 
 Any node may write or delete any key, and the last write wins. For a value that only its owner can change, use \
 'kad-node record put'. For a file, use 'kad-node file put'.")]
@@ -58,7 +58,7 @@ Any node may write or delete any key, and the last write wins. For a value that 
         #[command(flatten)]
         pair: KeyArgs,
     },
-    /// List the keys of the cluster, or elsewhere the keys on the running node
+    /// List the keys of the network, or in an open network the keys on the running node
     #[command(
         after_help = "Examples:\n  kad-node ls\n  kad-node ls session/ | sort\n\nFor the entries of a stored directory, use 'kad-node file ls'."
     )]
@@ -77,7 +77,7 @@ pub(crate) struct KeyArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct PutArgs {
     /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: never, but 24h with a
-    /// temporary node outside a cluster]
+    /// temporary node in an open network]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
     /// Republish it despite --ttl, which then is the longest time for which it outlasts the node:

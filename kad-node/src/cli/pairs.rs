@@ -12,8 +12,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufWriter};
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use crate::api::types::{
-    Code, DroppedTombstones, FailedImport, Imported, ListedKey, PrefixQuery, Problem, ProblemLine,
-    SCOPE_HEADER, TombstonesQuery, Ttl,
+    Code, DroppedTombstones, FailedImport, ImportQuery, Imported, ListedKey, NODES_HEADER,
+    PrefixQuery, Problem, ProblemLine, SCOPE_HEADER, TombstonesQuery, Ttl,
 };
 use crate::cli::arguments::JoinArgs;
 use crate::cli::client::{Client, decode, invalid_response, read_body, read_header};
@@ -21,7 +21,7 @@ use crate::cli::failure::{EXIT_FAILURE, Failure};
 use crate::cli::format::counted;
 use crate::cli::input::Input;
 use crate::cli::output::{
-    CommandResult, Output, eprint_line, is_json, stdout, stdout_failure, warn,
+    CommandResult, Output, eprint_line, is_json, notice, stdout, stdout_failure, warn,
 };
 use crate::cli::parse::parse_duration;
 use crate::cli::session::Session;
@@ -45,6 +45,9 @@ pub(crate) struct PrefixArgs {
 pub(crate) struct ImportArgs {
     /// The output of 'kad-node admin export', or - for standard input
     file: PathBuf,
+    /// Store all pairs without a TTL; in an export of release 0.6, 'expires' may be the end of a lease
+    #[arg(long)]
+    ignore_expires: bool,
     #[command(flatten)]
     join: JoinArgs,
 }
@@ -94,15 +97,18 @@ async fn print_lines(
         local: args.local,
     };
     let response = client.get(path).query(&query).send().await?;
-    let covers_cluster = read_header(&response, SCOPE_HEADER, |scope| Some(scope == "cluster"))?;
+    let is_of_node = read_header(&response, SCOPE_HEADER, |scope| Some(scope == "node"))?;
     if args.local {
         warn(
             "the output is unconfirmed: it has only this node's store, which may lack pairs, newer values and deletions",
         );
-    } else if !covers_cluster {
-        warn(
-            "this is not a cluster, so the output has only the pairs on this node, and a pair that another node republishes expires with its current lease",
-        );
+    } else if is_of_node {
+        warn("the network is open, so the output has only the pairs on this node");
+    } else if let Ok(nodes) = read_header(&response, NODES_HEADER, |nodes| nodes.parse().ok()) {
+        notice(&format!(
+            "the network is private, so the output has the pairs of the {} that could be reached",
+            counted(nodes, "storing node")
+        ));
     }
     print_response(response, show).await
 }
@@ -156,7 +162,11 @@ pub(crate) async fn import(args: ImportArgs) -> CommandResult {
     });
     let result = session
         .run(async |client| {
-            let request = client.post("/v1/pairs").body(Body::from_stream(pieces));
+            let query = ImportQuery {
+                ignore_expires: args.ignore_expires,
+            };
+            let request = client.post("/v1/pairs").query(&query);
+            let request = request.body(Body::from_stream(pieces));
             let response = request.response().await?;
             let is_complete = response.status().is_success();
             let body = read_body(response).await?;

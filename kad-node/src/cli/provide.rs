@@ -108,6 +108,7 @@ async fn list(client: &Client, args: &ProvidersArgs) -> CommandResult {
     let query = ProvidersQuery {
         limit: Some(*count),
         quorum: args.read.quorum,
+        allow_stale: args.read.allow_stale,
     };
     let found: Providers = client.get(url(topic)).query(&query).json().await?;
     if found.providers.is_empty() {
@@ -139,11 +140,10 @@ fn warn_if_partial(found: &Providers, count: u16) {
     }
 }
 
-async fn watch(
-    client: &Client,
-    ProvidersArgs { topic, count, .. }: &ProvidersArgs,
-) -> CommandResult {
-    let mut watch = Watch::open(client, format!("{}/watch?limit={count}", url(topic))).await?;
+async fn watch(client: &Client, args: &ProvidersArgs) -> CommandResult {
+    let ProvidersArgs { topic, count, .. } = args;
+    let query = format!("limit={count}&allow_stale={}", args.read.allow_stale);
+    let mut watch = Watch::open(client, format!("{}/watch?{query}", url(topic))).await?;
     loop {
         let found: Providers = watch.next("providers").await?;
         warn_if_partial(&found, *count);

@@ -20,13 +20,14 @@ use crate::members::NameOrId;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Write a new version of a record, which the running node republishes
+    /// Write a new version of a record, which stays until it is deleted
     #[command(after_help = "\
 Examples:
   kad-node record put state idle --expected 0
   kad-node record put profile - < profile.json
 
-A version never expires before its predecessor, so --ttl cannot shorten the TTL of an existing record.")]
+Trusted nodes keep a record for good, and in an open network the running node republishes it. --ttl cannot \
+shorten the TTL that an earlier version has.")]
     Put {
         #[command(flatten)]
         ttl: TtlArgs,

@@ -26,8 +26,8 @@ pub(crate) struct SignerArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TtlArgs {
-    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: republished, or 24h with
-    /// --sign-with]
+    /// Let it expire after a time such as 90s, 10m, 24h or 7d [default: never for a record among
+    /// trusted nodes; else republished, or 24h with --sign-with]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
     /// Republish it despite --ttl, which then is the longest time for which it outlasts the node
@@ -88,10 +88,7 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
 pub(crate) fn describe_replicas(text: &mut Columns, written: &Written, end: &str) {
     text.field("replicas", format::replicas(&written.replicas));
     match (written.expires, written.outlasts_writer_s) {
-        (None, _) => text.field(
-            "expires",
-            format!("never; the cluster keeps it until {end}"),
-        ),
+        (None, _) => text.field("expires", format!("never; its holders keep it until {end}")),
         (Some(_), Some(seconds)) => text.field(
             "republished",
             format!(

@@ -26,6 +26,9 @@ pub(crate) struct WatchArgs {
     /// Stop after N changes [default: run until interrupted]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     count: Option<usize>,
+    /// While too few nodes answer, print what they have, which may be outdated
+    #[arg(long)]
+    allow_stale: bool,
 }
 
 /// Prints the value in a response: as it is, unless a terminal shows it.
@@ -73,6 +76,7 @@ fn warn_unless_confirmed(is_confirmed: bool) {
 impl WatchArgs {
     /// Prints each change that the events at `url` report.
     pub(crate) async fn run(&self, client: &Client, url: String) -> CommandResult {
+        let url = format!("{url}?allow_stale={}", self.allow_stale);
         let mut watch = Watch::open(client, url).await?;
         let mut changes = 0;
         let mut last: Option<Record> = None;
@@ -114,8 +118,8 @@ fn summary(record: &Record) -> String {
     if record.expired {
         return format!("version {version} expired");
     }
-    // The version of a name among members has no expiry, and its value is a key.
-    if record.expires.is_none() && record.writer.is_none() {
+    // The version of a name among members has no expiry, and its value names a file.
+    if value.starts_with(b"kad:") && record.expires.is_none() && record.writer.is_none() {
         return format!("version {version} {}", Untrusted(&value));
     }
     let text = String::from_utf8_lossy(&value);

@@ -383,6 +383,7 @@ fn a_leased_value_is_a_pin_and_other_leased_records_are_not() {
             .signed()
             .put(b"kept", "")
             .owner(owner)
+            .ttl(std::time::Duration::from_secs(3600))
             .republish()
             .await
             .unwrap()
@@ -416,8 +417,8 @@ fn a_leased_value_is_a_pin_and_other_leased_records_are_not() {
         ));
         assert_eq!(
             pinned_bytes(&node).await,
-            kad_store::MIN_COUNTED_BYTES,
-            "only the deletion"
+            0,
+            "a permanent deletion has no lease"
         );
     });
 }

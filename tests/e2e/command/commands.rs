@@ -355,7 +355,7 @@ fn watch_prints_each_version_up_to_the_given_count() {
     .text();
     assert!(
         words.starts_with(&format!(
-            "version {version} \"four\\x1b[31m\", 9 bytes, expires 2"
+            "version {version} \"four\\x1b[31m\", 9 bytes, expires never"
         )),
         "{words:?}"
     );
@@ -442,8 +442,8 @@ fn live_providers_are_found_after_half_of_the_nodes_were_killed() {
     }
     daemons.iter_mut().skip(1).step_by(2).for_each(Daemon::kill);
     let at = format!("--bootstrap={}", daemons[6].address);
-    // Half of the nodes are no quorum, so the command may warn.
-    let read = run(&["providers", &what, &at, "--json"]);
+    // Half of the nodes are no quorum.
+    let read = run(&["providers", &what, &at, "--json", "--allow-stale"]);
     assert!(read.status.success(), "{read:?}");
     let found = read.last_json();
     let found = found["providers"].as_array().unwrap();

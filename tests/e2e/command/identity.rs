@@ -116,7 +116,7 @@ fn member_init_and_member_join_keep_the_pairs_of_other_writers_and_set_their_rec
         node.run(&["status", "--wait"]).text();
         assert_eq!(["own", "other"].map(|key| version(node, key)), versions);
     }
-    assert_eq!(a.leases().len(), 1);
+    assert!(a.leases().is_empty());
 
     let warnings = || c.run(&["status", "--json"]).last_json()["warnings"].to_string();
     assert!(warnings().contains("1 record is set aside"));
@@ -135,7 +135,9 @@ fn a_directory_that_has_lost_its_key_keeps_its_data_once_its_store_is_reassigned
     let daemon = Daemon::with_data(data, None);
     let key = text(&daemon.put(b"pinned", &[])["key"]);
     daemon.put(b"notes", &["--name=docs"]);
-    daemon.run(&["put", "city", "Paris"]).text();
+    daemon
+        .run(&["put", "city", "Paris", "--ttl=1h", "--republish"])
+        .text();
     daemon.stop(Signal::SIGTERM);
 
     fs::remove_file(data.join("key")).unwrap();

@@ -11,7 +11,9 @@ fn a_value_is_written_read_watched_and_deleted_through_any_node() {
     let root = tempfile::tempdir().unwrap();
     let first = Daemon::with_data(&root.path().join("first"), None);
     first.run(&["get", "city"]).failure(1);
-    first.run(&["put", "city", "Paris"]).text();
+    first
+        .run(&["put", "city", "Paris", "--ttl=1h", "--republish"])
+        .text();
     let second = Daemon::with_data(&root.path().join("second"), Some(&first));
     assert_eq!(second.run(&["get", "city"]).bytes(), b"Paris");
     let read = run(&["get", "city", "--json", &second.bootstrap()]).json();
@@ -62,7 +64,7 @@ fn a_write_that_takes_longer_than_its_ttl_says_so() {
     let writer = Daemon::with_data(&root.path().join("writer"), None);
     let holder = Daemon::with_data(&root.path().join("holder"), Some(&writer));
     let frozen = Daemon::with_data(&root.path().join("frozen"), Some(&holder));
-    frozen.run(&["put", "city", "Paris"]).text();
+    frozen.run(&["put", "river", "Seine"]).text();
     frozen.signal(Signal::SIGSTOP);
     let written = writer.run(&["put", "city", "Rome", "--ttl=1s", "--wait-for-all"]);
     assert!(

@@ -10,7 +10,7 @@ fn the_pairs_of_a_cluster_are_listed_and_moved_to_another_network() {
     let root = tempfile::tempdir().unwrap();
     let cluster = Daemon::start_in(&root.path().join("cluster"), &["--network-kind=cluster"]);
     let written = run(&["put", "city/fr", "Paris", &cluster.bootstrap()]).text();
-    assert!(written.contains("never; the cluster keeps it"), "{written}");
+    assert!(written.contains("never; its holders keep it"), "{written}");
     assert!(cluster.run(&["get", "city/fr", "--json"]).json()["expires"].is_null());
     cluster.run(&["put", "session", "7", "--ttl=1h"]).text();
     cluster.run(&["put", "city/it", "Rome"]).text();
@@ -23,9 +23,9 @@ fn the_pairs_of_a_cluster_are_listed_and_moved_to_another_network() {
     assert_eq!(cluster.run(&["ls", "city/", "--json"]).json()["bytes"], 5);
     let export = cluster.run(&["admin", "export"]).text();
 
-    let private = Daemon::with_data(&root.path().join("private"), None);
+    let open = Daemon::start_in(&root.path().join("open"), &["--network-kind=open"]);
     let imported = feed(
-        &mut private.command(&["admin", "import", "-"]),
+        &mut open.command(&["admin", "import", "-"]),
         (export + "{\n").as_bytes(),
     );
     assert_eq!(imported.status.code(), Some(2), "{imported:?}");
@@ -33,17 +33,16 @@ fn the_pairs_of_a_cluster_are_listed_and_moved_to_another_network() {
         imported.stderr.lines().next(),
         Some("error: line 3: invalid pair: the line is not one JSON object")
     );
-    let empty = private.run(&["admin", "import", "-"]);
+    let empty = open.run(&["admin", "import", "-"]);
     assert!(empty.status.success() && empty.stderr.contains("the input has no pairs"));
-    assert_eq!(private.run(&["get", "city/fr"]).bytes(), b"Paris");
+    assert_eq!(open.run(&["get", "city/fr"]).bytes(), b"Paris");
     assert!(
-        private
-            .run(&["ls"])
+        open.run(&["ls"])
             .stderr
             .contains("only the pairs on this node")
     );
-    run(&["ls", &private.bootstrap()]).failure(2);
-    let leased = private.run(&["put", "city/pe", "Lima"]).text();
+    run(&["ls", &open.bootstrap()]).failure(2);
+    let leased = open.run(&["put", "city/pe", "Lima"]).text();
     assert!(leased.contains("by at least 2 days"), "{leased}");
 
     let tombstones =

@@ -13,7 +13,7 @@ fn a_running_node_republishes_only_its_own_records_and_announcements() {
     let dir = tempfile::tempdir().unwrap();
     let [data, key] = ["data", "key"].map(|name| dir.path().join(name));
     run(&["admin", "key", "new", "--out", path(&key)]).text();
-    let peer = Daemon::start::<&str>(&[]);
+    let peer = Daemon::start(&["--network-kind=open"]);
     let daemon = Daemon::with_data(&data, Some(&peer));
     assert_eq!(
         daemon
@@ -72,7 +72,8 @@ fn a_running_node_republishes_only_its_own_records_and_announcements() {
 fn an_ended_lease_leaves_its_record_and_a_file_with_the_same_key() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(&dir.path().join("data"), None);
-    let key = text(&daemon.run(&["put", "city", "Paris", "--json"]).json()["key"]);
+    let put = ["put", "city", "Paris", "--ttl=1h", "--republish", "--json"];
+    let key = text(&daemon.run(&put).json()["key"]);
     assert_eq!(daemon.put(b"city", &[])["key"], key);
     let listed = daemon.run(&["admin", "lease", "ls"]).text();
     let row = Vec::from_iter(listed.lines().nth(1).unwrap().split_whitespace());

@@ -333,23 +333,52 @@ fn each_kind_is_written_and_republished_again_after_all_clocks_were_ahead() {
 fn a_majority_whose_clocks_are_behind_gives_up_no_version() {
     testing::run(7, async |network| {
         let nodes = start(&network, 3, cluster()).await;
-        nodes[0].put("key", "value").wait_for_all().await.unwrap();
+        let put = |value| nodes[0].put("key", value).ttl(DAY);
+        put("value").wait_for_all().await.unwrap();
 
         for node in &nodes[..2] {
             network.set_clock_offset(node, -3600);
         }
         network.sleep(2 * MINUTE).await;
-        assert_names_clock(nodes[0].put("key", "behind").await);
-        assert_names_clock(nodes[1].delete("key").await);
+        assert_names_clock(put("behind").await);
 
         // Now all running clocks agree.
         network.crash(&nodes[2]).await;
         network.sleep(5 * MINUTE).await;
-        assert_names_clock(nodes[0].put("key", "behind").await);
+        assert_names_clock(put("behind").await);
         for node in &nodes[..2] {
             assert_eq!(held_values(node).await, ["value"]);
         }
     });
+}
+
+#[test]
+fn a_deletion_that_a_majority_with_clocks_behind_has_acknowledged_stays() {
+    for is_down in [false, true] {
+        testing::run(7, async |network| {
+            let mut nodes = start(&network, 3, cluster()).await;
+            let put = nodes[0].put("key", "value").ttl(DAY);
+            put.wait_for_all().await.unwrap();
+            if is_down {
+                network.crash(&nodes[2]).await;
+            }
+            for node in &nodes[..2] {
+                network.set_clock_offset(node, -3600);
+            }
+            network.sleep(5 * MINUTE).await;
+            let deletion = nodes[1].delete("key").await;
+
+            for node in &nodes[..2] {
+                network.set_clock_offset(node, 0);
+            }
+            nodes[2] = network.restart(&nodes[2]).await.unwrap();
+            network.sleep(5 * MINUTE).await;
+            match deletion {
+                Ok(_) => assert_eq!(value_of(&nodes[2], "key").await, None),
+                failed => assert_names_clock(failed),
+            }
+        });
+    }
 }
 
 #[test]
@@ -384,20 +413,18 @@ fn records_that_a_single_node_has_postdated_reach_the_nodes_that_join_later() {
 }
 
 #[test]
-fn a_postdated_version_that_no_peer_took_erases_no_write() {
+fn a_postdated_version_with_a_ttl_that_no_peer_took_erases_no_write() {
     for kind in [NetworkKind::Cluster, NetworkKind::Private] {
         testing::run(9, async |network| {
             let nodes = start(&network, 3, Node::builder().network_kind(kind)).await;
-            nodes[0]
-                .put("earlier", "right")
-                .wait_for_all()
-                .await
-                .unwrap();
+            let put = nodes[0].put("earlier", "right");
+            put.wait_for_all().await.unwrap();
 
             network.partition(&nodes[..1]);
             network.set_clock_offset(&nodes[0], 7200);
             for key in ["earlier", "later"] {
-                nodes[0].put(key, "wrong").quorum(1).await.unwrap();
+                let put = nodes[0].put(key, "wrong").ttl(DAY);
+                put.quorum(1).await.unwrap();
             }
             network.set_clock_offset(&nodes[0], 0);
             nodes[1].put("later", "right").await.unwrap();
@@ -407,11 +434,8 @@ fn a_postdated_version_that_no_peer_took_erases_no_write() {
 
             pass(&network, 9 * DAY).await;
             for key in ["earlier", "later"] {
-                assert_eq!(
-                    value_of(&nodes[0], key).await.unwrap(),
-                    "right",
-                    "{kind}: {key}"
-                );
+                let value = value_of(&nodes[0], key).await;
+                assert_eq!(value.unwrap(), "right", "{kind}: {key}");
             }
         });
     }
@@ -466,12 +490,7 @@ fn repair_does_not_undo_the_writes_of_a_majority_whose_clocks_were_ahead() {
 #[test]
 fn a_majority_whose_clocks_are_behind_acknowledges_no_deletion_that_has_expired() {
     testing::run(12, async |network| {
-        let nodes = start(
-            &network,
-            3,
-            Node::builder().network_kind(NetworkKind::Private),
-        )
-        .await;
+        let nodes = start(&network, 3, Node::builder()).await;
         nodes[0].put("key", "value").await.unwrap();
         pass(&network, 12 * DAY).await;
 
@@ -492,7 +511,7 @@ fn a_majority_whose_clocks_are_behind_acknowledges_no_deletion_that_has_expired(
 #[test]
 fn a_writer_whose_clock_is_behind_signs_no_tombstone_that_would_expire_early() {
     testing::run(13, async |network| {
-        let nodes = start(&network, 3, cluster()).await;
+        let nodes = start(&network, 3, Node::builder()).await;
         let writer = &nodes[0];
         let topic = topic_key("key");
         writer.signed().put("key", "value").await.unwrap();

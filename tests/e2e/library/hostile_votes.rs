@@ -260,7 +260,8 @@ fn attack_by_votes(sizes: &[(usize, u16)]) {
                 }
 
                 network.partition(&nodes[1..]);
-                assert!(!nodes[0].get("a").await.unwrap().unwrap().is_confirmed);
+                let error = nodes[0].get("a").await.unwrap_err();
+                assert!(error.stale().is_some(), "{error}");
             });
         }
     }

@@ -167,7 +167,7 @@ fn each_kind_of_record_moves_to_another_network_or_is_set_aside_and_returns() {
 #[test]
 fn the_lease_of_each_writer_outlasts_the_copies_that_other_holders_have_signed() {
     testing::run(2, async |network| {
-        let builder = Node::builder().network_kind(NetworkKind::Private);
+        let builder = Node::builder().network_kind(NetworkKind::Open);
         let mut nodes = start(&network, 3, builder).await;
         let mut versions = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
@@ -190,7 +190,7 @@ fn the_lease_of_each_writer_outlasts_the_copies_that_other_holders_have_signed()
 fn a_new_key_takes_over_the_leases_whether_it_is_smaller_or_greater_than_the_old_key() {
     for (old, new) in [(1, 2), (2, 1)] {
         testing::run(3, async |network| {
-            let builder = Node::builder().network_kind(NetworkKind::Private);
+            let builder = Node::builder().network_kind(NetworkKind::Open);
             let holders = start(&network, 2, builder.clone()).await;
             let node = network.start(builder.keypair(keypair(old))).await.unwrap();
             node.put("key", "value").wait_for_all().await.unwrap();
@@ -219,7 +219,8 @@ fn a_conversion_that_is_killed_after_any_commit_continues_for_any_identity() {
         for number in 0..70 {
             let name = number.to_string();
             node.put(&name, "value").await.unwrap();
-            node.signed().put(&name, "mine").republish().await.unwrap();
+            let lease = node.signed().put(&name, "mine").ttl(DAY);
+            lease.republish().await.unwrap();
         }
         node.delete("0").await.unwrap();
         let foreign = node.signed().put("name", "other").owner(&keypair(9));
@@ -345,15 +346,18 @@ fn a_pair_that_has_become_a_lease_is_permanent_again_in_a_cluster() {
     testing::run(6, async |network| {
         let mut node = network.start(cluster()).await.unwrap();
         let version = node.put("permanent", "1").await.unwrap().version;
-        for (kind, count) in [(NetworkKind::Open, 1), (NetworkKind::Cluster, 0)] {
+        for kind in [NetworkKind::Open, NetworkKind::Cluster] {
             let of_kind = |builder: Builder| builder.network_kind(kind);
             node = network.restart_with(&node, of_kind).await.unwrap();
             network.sleep(DAY).await;
-            assert_eq!(leases(&node).await.len(), count);
+            let [lease] = leases(&node).await.try_into().unwrap();
+            assert_eq!(lease.expires == UnixTime::NEVER, kind.is_trusted());
         }
 
         let others = start(&network, 2, cluster()).await;
         repair(&others).await;
+        network.sleep(HOUR).await;
+        assert_eq!(leases(&node).await, []);
         network.crash(&node).await;
         pass(&network, 9 * DAY).await;
         let pair = others[0].get("permanent").await.unwrap();

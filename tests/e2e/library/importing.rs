@@ -1,7 +1,7 @@
 //! The input of an import: repeated keys, expired pairs, and files in other forms.
 
 use kad_node::pairs::{ImportError, MAX_FAILED_LINES};
-use kad_node::{NodeError, testing};
+use kad_node::testing;
 use tokio::io::{BufReader, repeat};
 
 use super::listing::{export, incomplete};
@@ -13,7 +13,7 @@ const CITY: &str = r#"{"key":"city","value":"Köln"}"#;
 const RIVER: &str = r#"{"key":"river","value":"Rhein"}"#;
 
 #[test]
-fn the_last_line_of_a_key_wins_across_buffers_and_beyond_the_rate_limit() {
+fn the_last_line_of_a_key_wins_across_buffers() {
     testing::run(1, async |network| {
         let nodes = start(&network, 3, cluster()).await;
         let expires = network.now() + HOUR;
@@ -28,12 +28,6 @@ fn the_last_line_of_a_key_wins_across_buffers_and_beyond_the_rate_limit() {
             expires.as_secs()
         );
 
-        while !matches!(
-            nodes[0].put("counter", "0").await,
-            Err(NodeError::RateLimited)
-        ) {
-            assert!(network.now() < expires, "the key has no rate limit");
-        }
         let imported = nodes[0].pairs().import(input.as_bytes()).await.unwrap();
         assert_eq!(imported.stored, 33_002);
         assert_eq!(value_of(&nodes[1], "counter").await.unwrap(), "33000");

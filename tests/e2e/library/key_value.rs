@@ -389,25 +389,6 @@ fn a_watch_waits_only_at_nodes_that_have_the_store() {
 }
 
 #[test]
-fn a_writer_that_exceeds_its_rate_writes_nothing_and_hinders_no_other_writer() {
-    testing::run(9, async |network| {
-        let nodes = network.start_many(6, Node::builder()).await.unwrap();
-        let mut last = 0;
-        let error = loop {
-            match nodes[0].put("hot", "fast").await {
-                Ok(stored) => last = stored.version,
-                Err(error) => break error,
-            }
-        };
-        assert!(matches!(error, NodeError::RateLimited), "{error:?}");
-        assert_eq!(nodes[1].get("hot").await.unwrap().unwrap().version, last);
-        let began = network.elapsed();
-        put(&nodes[2], "hot", "other", None).await;
-        assert!(network.elapsed() - began < Duration::from_secs(1));
-    });
-}
-
-#[test]
 fn absent_nodes_count_against_a_write_only_in_a_cluster() {
     for (kind, succeeds) in [(NetworkKind::Private, true), (NetworkKind::Cluster, false)] {
         testing::run(10, async |network| {

@@ -92,10 +92,7 @@ fn a_list_fails_without_most_nodes_also_if_they_fail_while_it_runs() {
         network.partition(&nodes[..2]);
         begun.try_collect::<Vec<_>>().await.unwrap_err();
         let error = export(&nodes[0], "no such prefix").await.unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "only 2 of the 5 storing nodes of the cluster answer"
-        );
+        assert_eq!(error.to_string(), "only 2 of the 5 storing nodes answer");
         assert_eq!(export(&nodes[4], "k").await.unwrap().len(), 1);
     });
 }
@@ -121,7 +118,7 @@ fn the_last_node_of_a_cluster_exports_its_own_store_also_after_a_restart() {
 }
 
 #[test]
-fn outside_a_cluster_a_list_covers_one_node_and_its_leases_have_no_ttl() {
+fn in_an_open_network_a_list_covers_one_node_and_its_leases_have_no_ttl() {
     testing::run(4, async |network| {
         let node = start(&network, 1, Node::builder()).await.remove(0);
         node.put("a/lease", [0xff, 0]).await.unwrap();

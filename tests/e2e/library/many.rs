@@ -151,8 +151,8 @@ fn a_node_that_is_cut_off_confirms_no_key_and_fails_each_write() {
         network.disconnect(node);
 
         let reads = get_pairs(node, &["city", "unknown"], None).await;
-        assert!(matches!(&reads[0], Ok(Some(pair)) if !pair.is_confirmed));
-        assert!(reads[1].is_err(), "{reads:?}");
+        assert!(matches!(&reads[0], Err(error) if error.stale().is_some()));
+        assert!(matches!(&reads[1], Err(error) if error.stale().is_none()));
         let reads = get_pairs(node, &["city"], Some(1)).await;
         assert!(matches!(&reads[0], Ok(Some(pair)) if pair.is_confirmed));
 

@@ -94,11 +94,11 @@ async fn a_node_that_is_cut_off_claims_nothing(mut driver: impl Driver, kind: Ki
     for cause in ["4 nodes are unreachable", "has lost all its storing peers"] {
         assert_fails(driver.put(0, Write::new(kind, "b")).await, cause);
         assert_fails(driver.get(0, kind, "c").await, "quorum not met: 1 of");
-        let expected = match kind {
-            Kind::Immutable => Read::confirmed("a"),
-            _ => Read::Unconfirmed("a".into()),
-        };
-        assert_eq!(driver.get(0, kind, "a").await, Ok(expected), "{kind}");
+        let held = driver.get(0, kind, "a").await;
+        match kind {
+            Kind::Immutable => assert_eq!(held, Ok(Read::confirmed("a"))),
+            _ => assert_fails(held, "quorum not met: 1 of"),
+        }
         driver.sleep(15 * MINUTE).await;
     }
 

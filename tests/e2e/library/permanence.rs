@@ -99,10 +99,11 @@ fn nodes_whose_kind_is_changed_keep_their_permanent_pairs_and_can_replace_them()
                     .unwrap();
             }
 
-            assert_eq!(
-                nodes[1].put("replaced", "new").await.unwrap().retention,
-                TWO_DAYS
-            );
+            let retention = nodes[1].put("replaced", "new").await.unwrap().retention;
+            match kind {
+                NetworkKind::Open => assert_eq!(retention, TWO_DAYS),
+                _ => assert_eq!(retention, Retention::Permanent),
+            }
             nodes[1].delete("deleted").await.unwrap();
             pass(&network, 9 * DAY).await;
             assert_eq!(value_of(&nodes[2], "kept").await.unwrap(), "old");

@@ -7,8 +7,8 @@ use std::time::Duration;
 use kad_core::{Key, Keypair};
 use kad_net::WireAddress as _;
 use kad_net::wire::Scope;
+use kad_node::Node;
 use kad_node::testing::{self, Network};
-use kad_node::{Node, NodeError};
 
 use crate::support::socket;
 
@@ -284,25 +284,18 @@ fn a_provider_that_updates_ten_times_a_second_is_gone_within_its_ttl_after_a_cra
         let ttl = Duration::from_secs(10);
         let nodes = network.start_many(5, Node::builder()).await.unwrap();
         let provider = &nodes[4];
-        let mut last = String::new();
+        let mut updates = Vec::new();
         for update in 0..600 {
-            let payload = update.to_string();
-            match provider
-                .providers()
-                .announce(KEY)
-                .payload(payload.as_bytes())
-                .ttl(ttl)
-                .republish()
-                .await
-            {
-                Ok(_) => last = payload,
-                Err(error) => assert!(matches!(error, NodeError::RateLimited), "{error:?}"),
-            }
+            let announcement = provider.providers().announce(KEY).ttl(ttl).republish();
+            updates.push(tokio::spawn(announcement.payload(update.to_string())));
             network.sleep(Duration::from_millis(100)).await;
+        }
+        for update in updates {
+            update.await.unwrap().unwrap();
         }
         assert_eq!(
             nodes[0].providers().get(KEY).await.unwrap()[0].payload,
-            last
+            "599"
         );
         network.crash(provider).await;
         network.sleep(ttl).await;

@@ -200,10 +200,7 @@ fn a_type_that_peers_lack_or_limit_is_named_as_the_cause() {
         let cause = "no peer stores records of type 16";
         assert_fails(get(&writer, TYPED, "a").await, cause);
         assert_fails(put(&writer, Write::new(TYPED, "a")).await, cause);
-        assert_eq!(
-            get(&writer, TYPED, "a").await,
-            Ok(Read::Unconfirmed("a".into()))
-        );
+        assert_fails(get(&writer, TYPED, "a").await, cause);
 
         start(&network, 3, Node::builder().record_type(Note(HOUR))).await;
         assert_fails(
@@ -230,10 +227,7 @@ fn the_small_side_of_a_cluster_confirms_nothing_and_its_watches_report_the_parti
                 assert_fails(get(&nodes[4], kind, "new").await, cause);
             }
             for &kind in &KINDS[1..] {
-                assert_eq!(
-                    get(&nodes[4], kind, "old").await,
-                    Ok(Read::Unconfirmed("old".into()))
-                );
+                assert_fails(get(&nodes[4], kind, "old").await, cause);
             }
         }
         assert_writes_fail(&nodes[4], "3 nodes are unreachable").await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kad_core::{Key, Keypair, Kind};
+use kad_core::{Key, Kind};
 use kad_node::local_store::DenyList;
 use kad_node::{
     Builder, Decision, Entry, ModePolicy, Node, NodeError, RecordOrigin, Validator, testing,
@@ -252,93 +252,6 @@ fn repair_fetches_a_refused_newer_version_only_once() {
             "{requests} requests in {rounds} rounds"
         );
         strict.shutdown().await.unwrap();
-    });
-}
-
-#[test]
-fn a_writer_that_exceeds_its_rate_writes_nothing() {
-    testing::run(4, async |network| {
-        let holders = network.start_many(3, Node::builder()).await.unwrap();
-        let client = network
-            .start(Node::builder().mode(ModePolicy::Client))
-            .await
-            .unwrap();
-        for writer in [&client, &holders[0]] {
-            let owner = writer.keypair();
-            let mut last = 0;
-            let error = loop {
-                match writer
-                    .signed()
-                    .put(b"state", "x")
-                    .owner(owner)
-                    .wait_for_all()
-                    .await
-                {
-                    Ok(stored) => last = stored.version,
-                    Err(error) => break error,
-                }
-            };
-            assert!(matches!(error, NodeError::RateLimited), "{error:?}");
-            let read = holders[1].signed().get(owner.node_id(), b"state").await;
-            assert_eq!(read.unwrap().unwrap().version, last);
-        }
-        for holder in &holders {
-            assert_eq!(
-                holder
-                    .diagnostics()
-                    .stats()
-                    .await
-                    .unwrap()
-                    .core
-                    .refused
-                    .rate_limited,
-                0
-            );
-        }
-    });
-}
-
-#[test]
-fn a_write_that_exceeds_the_rate_limit_of_its_holders_may_still_spread() {
-    testing::run(4, async |network| {
-        let holders = network.start_many(3, Node::builder()).await.unwrap();
-        let writers = network
-            .start_many(2, Node::builder().mode(ModePolicy::Client))
-            .await
-            .unwrap();
-        let owner = Keypair::from_secret(&[7; 32]);
-        // Each writer stays within its own rate.
-        let mut turns = writers.iter().cycle().take(28);
-        let error = loop {
-            let writer = turns.next().expect("the holders refuse a write");
-            if let Err(error) = writer
-                .signed()
-                .put(b"state", "x")
-                .owner(&owner)
-                .wait_for_all()
-                .await
-            {
-                break error;
-            }
-        };
-        assert!(
-            matches!(error.reason(), NodeError::RateLimited),
-            "{error:?}"
-        );
-        assert!(error.to_string().contains("may still spread"), "{error}");
-        for holder in &holders {
-            assert_eq!(
-                holder
-                    .diagnostics()
-                    .stats()
-                    .await
-                    .unwrap()
-                    .core
-                    .refused
-                    .rate_limited,
-                1
-            );
-        }
     });
 }
 

@@ -182,7 +182,8 @@ fn a_read_finds_the_last_replica_of_a_pair() {
         for holder in &holders[1..] {
             network.crash(holder).await;
         }
-        for pair in futures::future::join_all(others.iter().map(|node| node.get("key"))).await {
+        let reads = others.iter().map(|node| node.get("key").allow_stale(true));
+        for pair in futures::future::join_all(reads).await {
             assert_eq!(pair.unwrap().unwrap().value, "value");
         }
     });

@@ -320,7 +320,7 @@ impl History {
     async fn read_all(&self, is_intact: impl Fn(usize) -> bool) -> Verdict {
         for (number, machine) in self.machines.iter().enumerate() {
             for (pair, value) in self.values.iter().enumerate() {
-                let read = machine.node.get(key(pair)).await;
+                let read = machine.node.get(key(pair)).allow_stale(true).await;
                 let problem = match read.map(|found| found.map(|found| found.value.to_vec())) {
                     Ok(found) if found == *value => continue,
                     Ok(None) => "is denied".to_owned(),

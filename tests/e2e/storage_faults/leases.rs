@@ -318,7 +318,7 @@ fn the_damaged_replica_of_a_peer_confirms_neither_an_old_value_nor_an_absence() 
         network.sleep(MINUTE).await;
 
         assert!(is_damaged(stale.get("new").await));
-        assert!(!stale.get("changed").await.unwrap().unwrap().is_confirmed);
+        assert!(stale.get("changed").await.unwrap_err().stale().is_some());
         let export = stale.pairs().export("").await.unwrap();
         let lines: Vec<bool> = export.map(|line| line.is_ok()).collect().await;
         assert_eq!(lines, [true, false]);

@@ -18,6 +18,7 @@ from .wire import APPLICATION_TYPES, HASH, MARK, Fingerprint, RecordKind, WireRe
 
 RECORD_VERSION = 1
 TOMBSTONE = 0x01
+KEPT = 2
 MAX_VALUE = 262144
 MAX_SIGNED_VALUE = 65536
 MAX_PAYLOAD = 1024
@@ -215,6 +216,8 @@ class SignedRecord(Signed):
     value: bytes
     tombstone: bool = False
     signature: bytes = bytes(SIGNATURE_BYTES)
+    ends_at: int | None = None
+    """The end of the value of a record that is kept for good; its `expiry` is NEVER."""
 
     @property
     def signer(self) -> bytes:
@@ -227,6 +230,15 @@ class SignedRecord(Signed):
     @property
     def key(self) -> bytes:
         return signed_key(self.owner, self.salt)
+
+    @property
+    def end(self) -> int:
+        return self.expiry if self.ends_at is None else self.ends_at
+
+    def header(self) -> bytes:
+        if self.ends_at is None:
+            return super().header()
+        return bytes([RECORD_VERSION, self.KIND, KEPT]) + self.signer + _numbers(self.version, self.issued, self.end)
 
     def signed_bytes(self) -> bytes:
         return self.header() + bytes([len(self.salt)]) + self.salt + self.value
@@ -415,8 +427,11 @@ def _name_and_value(body: bytes, length_at: int, length_bytes: int, lengths: ran
 
 def _parse_signed_record(data: bytes) -> SignedRecord:
     salt, value = _name_and_value(data[:-SIGNATURE_BYTES], 59, 1, range(MAX_SALT + 1))
-    numbers = (_big_endian(data, at) for at in (35, 43, 51))
-    return SignedRecord(data[3:35], *numbers, salt, value, _tombstone(data[2], value), data[-SIGNATURE_BYTES:])
+    version, issued, expiry = (_big_endian(data, at) for at in (35, 43, 51))
+    record = SignedRecord(data[3:35], version, issued, expiry, salt, value, signature=data[-SIGNATURE_BYTES:])
+    if data[2] == KEPT and expiry != NEVER:
+        return replace(record, expiry=NEVER, ends_at=expiry)
+    return replace(record, tombstone=_tombstone(data[2], value))
 
 
 def _parse_provider(data: bytes) -> Provider:
@@ -494,7 +509,9 @@ def _verify_signed(record: SignedRecord | Provider | Pair, network: Network, now
         raise Refused(Refusal.TOO_LARGE)
     if record.expiry <= now:
         raise Refused(Refusal.EXPIRED)
-    if max(record.issued, record.version // 10**6 if is_pair else 0) > now + MAX_CLOCK_AHEAD:
+    end = record.expiry if isinstance(record, Provider) else record.end
+    version_date = record.version // 10**6 if is_pair and record.expiry != NEVER else 0
+    if end != NEVER and max(record.issued, version_date) > now + MAX_CLOCK_AHEAD:
         raise Refused(Refusal.FROM_THE_FUTURE)
     longest = record.issued + network.max_ttl
     if is_pair:
@@ -503,10 +520,12 @@ def _verify_signed(record: SignedRecord | Provider | Pair, network: Network, now
             and (record.end <= longest or record.end == NEVER)
             and (record.expiry <= now + MAX_CLOCK_AHEAD + network.max_ttl or record.expiry == NEVER)
         )
+    elif isinstance(record, SignedRecord) and end == NEVER:
+        is_valid = True
     elif record.tombstone:
         is_valid = record.expiry == longest
     else:
-        is_valid = record.issued <= record.expiry <= longest
+        is_valid = record.issued <= end <= longest
     if not is_valid:
         raise Refused(Refusal.BAD_TTL)
     if not signature_holds(record.signer, record.signature_hash(network), record.signature):

@@ -16,7 +16,7 @@ pub(in crate::cluster) fn machines(voters: usize) -> (Machines<()>, Vec<NodeId>)
     let roster = RosterStatus::of_voters(voters);
     let ids = Vec::from_iter(roster.machines.iter().map(|machine| machine.id));
     let probed = Vec::from_iter(ids.iter().map(|&id| (id, true)));
-    (Machines::new(roster, &probed), ids)
+    (Machines::new(Some(roster), &probed), ids)
 }
 
 /// The page of these ascending keys that follows `after`.
@@ -80,7 +80,7 @@ fn absent_voters_and_failed_probes_count_as_machines() {
     roster.machines[0].is_answering = false;
     let running = roster.machines[1..].iter().enumerate();
     let probed = Vec::from_iter(running.map(|(index, machine)| (machine.id, index > 0)));
-    let machines = Machines::new(roster, &probed);
+    let machines = Machines::new(Some(roster), &probed);
 
     assert_eq!(machines.check_coverage(), Ok(()));
     let unanswered = Unanswered {

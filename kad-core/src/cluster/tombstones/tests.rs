@@ -44,7 +44,7 @@ fn run(
     mut meanwhile: impl FnMut(&Round, &mut [Store]),
 ) -> Result<DroppedTombstones, Unanswered> {
     let (machines, ids) = machines(stores.len());
-    let mut drop = TombstoneDrop::new(machines, &RosterStatus::of_voters(ids.len()), BEFORE)?;
+    let mut drop = TombstoneDrop::new(machines, Some(&RosterStatus::of_voters(ids.len())), BEFORE)?;
     let mut requests = 0..;
     loop {
         let round = match drop.advance()? {
@@ -112,6 +112,6 @@ fn a_tombstone_that_a_repair_restores_is_dropped_in_at_most_three_passes() {
 fn no_drop_begins_before_each_voter_has_saved_it() {
     let mut announced = RosterStatus::of_voters(3);
     announced.unaware_of_drop = 1;
-    let refused = TombstoneDrop::new(machines(3).0, &announced, BEFORE).unwrap_err();
+    let refused = TombstoneDrop::new(machines(3).0, Some(&announced), BEFORE).unwrap_err();
     assert_eq!((refused.answering, refused.machines), (2, 3));
 }

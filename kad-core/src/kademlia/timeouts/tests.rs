@@ -467,6 +467,7 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
         kind,
         read,
         quorum: None,
+        allow_stale: false,
     });
     assert!(
         matches!(&outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),
@@ -531,6 +532,7 @@ fn get(harness: &mut Harness) -> QueryStats {
         kind: Kind::Immutable,
         read: Read::First,
         quorum: None,
+        allow_stale: false,
     });
     assert_eq!(found.unwrap().records, [record(b"one")]);
     stats

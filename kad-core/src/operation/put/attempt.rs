@@ -1,6 +1,7 @@
 //! The version that a put is about to send or has sent, and how it is signed.
 
 use super::lifetime::{Lifetime, Permanence};
+use crate::config::QUERY_TIMEOUT;
 use crate::interface::draft::{Draft, PutOptions, Writer};
 use crate::interface::put_error::PutErrorKind;
 use crate::quorum::{Objections, Wait, WriteGoal};
@@ -17,6 +18,8 @@ pub(super) struct Attempt {
     writer: Writer,
     /// The readings of the wall clock and of the monotonic clock at the start of the put.
     started: (Duration, Instant),
+    /// Whether that wall clock is not the clock of this node.
+    has_clock_of_peers: bool,
     /// The latest version that this put has signed.
     pub(super) record: Record,
     /// The newest known version before this put.
@@ -47,7 +50,8 @@ impl Attempt {
         let clock = writer.clock.unwrap_or_else(|| now.unix.since_epoch());
         let version = next_version_number(0, clock);
         let kept_until = now.unix + rules.max_ttl;
-        let record = draft.sign(None, version, kept_until, lifetime.ttl, rules, now.unix)?;
+        let (issued, ttl) = lifetime.dates(now.unix);
+        let record = draft.sign(None, version, kept_until, ttl, rules, issued)?;
 
         if options.client.is_some() && record.expiry() == UnixTime::NEVER {
             return Err(RecordError::NotACluster.into());
@@ -72,6 +76,7 @@ impl Attempt {
             lifetime,
             writer,
             started: (clock, now.monotonic),
+            has_clock_of_peers: false,
             record,
             previous: None,
             is_blind: false,
@@ -82,21 +87,37 @@ impl Attempt {
 
     /// Signs a version that is greater than `after`.
     pub(super) fn sign(&mut self, after: u64, now: Now) -> Result<(), PutErrorKind> {
-        let previous = self.previous.as_ref();
-        let expiry = previous.map(|previous| previous.expiry());
+        let clock = self.clock(now);
+        let (issued, ttl) = if self.has_clock_of_peers {
+            self.lifetime.dates(UnixTime::default() + clock)
+        } else {
+            self.lifetime.dates(now.unix)
+        };
         self.record = self.draft.sign(
-            previous,
-            next_version_number(after, self.clock(now)),
-            self.lifetime
-                .kept_until(expiry, self.options.republish, now.unix),
-            self.lifetime.readable_for(),
+            self.previous.as_ref(),
+            next_version_number(after, clock),
+            self.kept_until(now.unix),
+            ttl,
             &self.writer.rules,
-            now.unix,
+            issued,
         )?;
         Ok(())
     }
 
-    /// Signs the first version again if it has to follow a cached version, needs a cluster's expiry,
+    /// The time until which holders must keep the next version.
+    pub(super) fn kept_until(&self, now: UnixTime) -> UnixTime {
+        let previous = self.previous.as_ref().map(|previous| previous.expiry());
+        (self.lifetime).kept_until(previous, self.options.republish, now)
+    }
+
+    /// Dates the versions of this put by the clocks of the peers, which read `time` now.
+    pub(super) fn use_clock_of_peers(&mut self, time: UnixTime, now: Now) {
+        let elapsed = now.monotonic.since(self.started.1);
+        self.started.0 = time.since_epoch().saturating_sub(elapsed);
+        self.has_clock_of_peers = true;
+    }
+
+    /// Signs the first version again if it has to follow a cached version, needs the expiry of trusted nodes,
     /// or has lost part of its TTL while the put was waiting.
     pub(super) fn refresh(&mut self, now: Now) -> Result<(), PutErrorKind> {
         let cached = self.previous_version();
@@ -146,6 +167,7 @@ impl Attempt {
             // A writer whose clock is more than `MAX_CLOCK_SKEW` behind would reject the current
             // version as postdated, and so could not outbid it.
             Draft::Pair { .. } => (now, now + ttl.min(MAX_CLOCK_SKEW)),
+            _ if self.lifetime.is_permanent() => (now, now + MAX_CLOCK_SKEW),
             // The tombstone of a writer that is far behind would expire before the deleted version.
             _ if self.record.is_tombstone() => (now, now + ttl.min(MAX_CLOCK_SKEW)),
             _ => (now, now + ttl),
@@ -157,6 +179,15 @@ impl Attempt {
     pub(super) fn clock(&self, now: Now) -> Duration {
         let (clock, started) = self.started;
         clock.saturating_add(now.monotonic.since(started))
+    }
+
+    /// The time until which the put waits for the rate of its record. The client of a gateway waits
+    /// by itself, so that it occupies no query.
+    pub(super) fn waits_until(&self) -> Instant {
+        match self.options.client {
+            Some(_) => Instant::ZERO,
+            None => self.started.1 + QUERY_TIMEOUT,
+        }
     }
 
     pub(super) fn previous_version(&self) -> Option<u64> {

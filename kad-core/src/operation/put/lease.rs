@@ -14,7 +14,7 @@ use crate::quorum::Reason;
 pub(super) enum LeaseChange {
     /// The new version is leased.
     Take,
-    /// The new version of a pair is not leased, so the lease of an earlier version ends.
+    /// The new version is permanent, or a pair that is not leased, so the lease of an earlier version ends.
     End,
     /// A new announcement takes over the lease, if there is one. The old announcement would otherwise
     /// return once the new announcement has expired.
@@ -29,7 +29,9 @@ impl LeaseChange {
         // A client may have replayed the leased version itself.
         let replaces_pair =
             attempt.record.kind() == Kind::KeyValue && attempt.options.client.is_none();
-        if attempt.republishes() && !attempt.record.is_tombstone() {
+        if attempt.lifetime.is_permanent() {
+            Self::End
+        } else if attempt.republishes() && !attempt.record.is_tombstone() {
             Self::Take
         } else if replaces_pair && !attempt.republishes() {
             Self::End

@@ -4,7 +4,7 @@ use crate::interface::draft::{DEFAULT_TTL, Draft, PutOptions};
 use crate::interface::put_error::PutErrorKind;
 use crate::interface::retention::Retention;
 use crate::record::MIN_REPUBLISH_TTL;
-use crate::{Config, Duration, Record, RecordError, Rules, UnixTime};
+use crate::{Config, Duration, Kind, Record, RecordError, Rules, UnixTime};
 
 /// The minimum TTL. Record timestamps have a resolution of one second.
 const MIN_TTL: Duration = Duration::from_secs(1);
@@ -17,6 +17,9 @@ pub(super) struct Lifetime {
     max_ttl: Duration,
     /// Whether the draft is a deletion or a pair without a TTL, which lasts as long as it can.
     is_unlimited: bool,
+    /// Whether the caller has given a TTL that applies.
+    has_ttl: bool,
+    kind: Kind,
     pub(super) permanence: Permanence,
     /// The latest expiry of any earlier version that this put has seen. The new version must not
     /// expire sooner, or the earlier version could reappear.
@@ -26,7 +29,7 @@ pub(super) struct Lifetime {
 /// Whether the holders accept a version of this record that never expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Permanence {
-    /// The record is not a pair, or the network keeps no pairs.
+    /// The network is open, or the put does not sign a pair or a signed record itself.
     Unavailable,
     Expected,
     /// Holders have refused such a version.
@@ -58,6 +61,8 @@ impl Lifetime {
             ttl,
             max_ttl: rules.max_ttl,
             is_unlimited,
+            has_ttl: options.ttl.is_some() && !is_deletion,
+            kind: draft.kind(),
             permanence: Permanence::Unavailable,
             outlives: UnixTime::default(),
         };
@@ -76,7 +81,8 @@ impl Lifetime {
         if ttl.saturating_add(tolerance) < min {
             return Err(PutErrorKind::TtlTooShort { min });
         }
-        if is_pair && ttl.as_secs() > rules.max_ttl.as_secs() {
+        let may_be_permanent = is_pair || matches!(draft, Draft::Signed { .. });
+        if may_be_permanent && ttl.as_secs() > rules.max_ttl.as_secs() {
             return Err(RecordError::BadTtl.into());
         }
         Ok(lifetime)
@@ -90,18 +96,23 @@ impl Lifetime {
         (options.republish || self.is_unlimited) && options.client.is_none()
     }
 
-    /// Whether the holders keep this pair or its tombstone indefinitely.
+    /// Whether the holders keep this record or its tombstone indefinitely.
     pub(super) fn is_permanent(&self) -> bool {
-        self.permanence == Permanence::Expected && self.is_unlimited
+        self.permanence == Permanence::Expected && !self.has_ttl
     }
 
-    /// The time for which a new version is readable.
-    pub(super) fn readable_for(&self) -> Duration {
+    /// The date of a new version, and the time for which it is readable from that date on.
+    pub(super) fn dates(&self, now: UnixTime) -> (UnixTime, Duration) {
         if self.is_permanent() {
-            Duration::MAX
-        } else {
-            self.ttl
+            return (now, Duration::MAX);
         }
+
+        // Exactly the maximum TTL would mark the pair as a lease: see `Rules::end_of_ttl`.
+        let is_longest = self.ttl.as_secs() == self.max_ttl.as_secs();
+        if self.kind == Kind::KeyValue && self.has_ttl && is_longest && self.ttl > MIN_TTL {
+            return (now + MIN_TTL, self.ttl.saturating_sub(MIN_TTL));
+        }
+        (now, self.ttl)
     }
 
     /// Makes all further versions last at least until `expiry`.
@@ -109,8 +120,8 @@ impl Lifetime {
         self.outlives = self.outlives.max(expiry);
     }
 
-    /// The time until which holders must keep a new version of a pair, so that it hides `previous` and
-    /// all other older versions.
+    /// The time until which holders must keep a new version, so that it hides `previous` and all
+    /// other older versions.
     pub(super) fn kept_until(
         &self,
         previous: Option<UnixTime>,
@@ -119,9 +130,12 @@ impl Lifetime {
     ) -> UnixTime {
         let met = self.outlives.max(previous.unwrap_or_default());
         let longest = now + self.max_ttl;
+        let is_pair = self.kind == Kind::KeyValue;
         match self.permanence {
-            Permanence::Expected if is_republished => UnixTime::NEVER,
+            Permanence::Expected if self.is_permanent() => UnixTime::NEVER,
+            Permanence::Expected if is_pair && is_republished => UnixTime::NEVER,
             Permanence::Expected => met,
+            Permanence::Unavailable if !is_pair => longest,
             Permanence::Refused if met == UnixTime::NEVER => longest,
             Permanence::Refused | Permanence::Unavailable => met.max(longest),
         }

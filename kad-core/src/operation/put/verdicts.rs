@@ -45,6 +45,8 @@ pub(super) enum Judgement {
     Outlive(UnixTime),
     /// Retry with a higher version after a pause.
     Pause,
+    /// Send the same version again after a pause, as the holders limit the rate of the record.
+    Throttle,
 }
 
 /// Examines the verdicts. `is_joining` says whether the local store may lack records.
@@ -88,8 +90,8 @@ pub(super) fn doubt<A: Address>(
     Some(Doubt::NewerVersion(read))
 }
 
-/// Whether a pair has to fall back to the maximum TTL, because at least half of the holders say that
-/// they are not a cluster. With fewer refusals the majority may be a cluster, whose absent nodes could
+/// Whether a pair has to fall back to the maximum TTL, because at least half of the holders are set up
+/// for an open network. With fewer refusals the majority may be trusted nodes, whose absent peers could
 /// bring back an older, permanent version after the new version has expired.
 fn is_permanence_refused<A>(attempt: &Attempt, stored: &Stored<A>) -> bool {
     let refusal = Verdict::Refused(RecordError::NotACluster);
@@ -97,10 +99,11 @@ fn is_permanence_refused<A>(attempt: &Attempt, stored: &Stored<A>) -> bool {
         .refusals()
         .filter(|&verdict| verdict == refusal)
         .count();
-    let needs_cluster = attempt.lifetime.permanence == Permanence::Expected
-        || attempt.is_pair() && attempt.record.expiry() == UnixTime::NEVER;
+    let needs_trust = attempt.lifetime.permanence == Permanence::Expected
+        || attempt.record.expiry() == UnixTime::NEVER;
 
-    needs_cluster
+    attempt.is_pair()
+        && needs_trust
         && 2 * refusals >= stored.count.replication_factor.max(1)
         && !stored.is_contested
         && check_quorum(attempt, stored).is_err()
@@ -122,13 +125,13 @@ pub(super) fn is_superseded(attempt: &Attempt, winner: &Record, now: Now) -> boo
 pub(super) fn judge<A: Address>(
     attempt: &Attempt,
     stored: &Stored<A>,
-    now: UnixTime,
+    now: Now,
 ) -> Result<Judgement, PutErrorKind> {
-    if let Some(retry) = judge_lease(attempt, stored.leased, now)? {
+    if let Some(retry) = judge_lease(attempt, stored.leased, now.unix)? {
         return Ok(retry);
     }
 
-    // In a cluster, retry with a later expiry if even one holder has an older version that would
+    // Among trusted nodes, retry with a later expiry if even one holder has an older version that would
     // outlive this version.
     if attempt.lifetime.permanence == Permanence::Expected
         && let Some(expiry) = stored.refusals().filter_map(later_expiry).max()
@@ -183,12 +186,12 @@ fn judge_shortfall<A: Address>(
     attempt: &Attempt,
     stored: &Stored<A>,
     error: PutErrorKind,
-    now: UnixTime,
+    now: Now,
 ) -> Result<Judgement, PutErrorKind> {
     let record = &attempt.record;
-    let is_ahead = UnixTime::from_micros(record.version()) > now;
+    let is_ahead = UnixTime::from_micros(record.version()) > now.unix;
     let may_retry = attempt.is_pair() && attempt.sent < MAX_ATTEMPTS;
-    let soon = now + 2 * CLOCK_TOLERANCE;
+    let soon = now.unix + 2 * CLOCK_TOLERANCE;
 
     match stored.count.cause.map(|cause| cause.reason) {
         Some(Reason::NewerVersion) if let Some(current) = reported_version(stored) => {
@@ -202,7 +205,9 @@ fn judge_shortfall<A: Address>(
         // A record with a short TTL has expired in transit. It still has to replace its predecessor,
         // so retry with a later expiry.
         Some(Reason::Clock) if may_retry && record.expiry() < soon => Ok(Judgement::Outlive(soon)),
-        Some(Reason::RateLimited) if may_retry => Ok(Judgement::Pause),
+        Some(Reason::RateLimited) if now.monotonic < attempt.waits_until() => {
+            Ok(Judgement::Throttle)
+        }
         Some(Reason::RateLimited) => Err(PutErrorKind::RateLimited),
         _ => Err(error),
     }
@@ -218,7 +223,10 @@ pub(super) fn check_outbid(
     let may_outbid = matches!(attempt.draft, Draft::Pair { .. } | Draft::Provider { .. });
     // A holder's clock can be `MAX_CLOCK_SKEW` ahead of the local clock, and the other writer's clock
     // can be as far ahead of the holder's.
-    let is_plausible = UnixTime::from_micros(current) <= now + 2 * MAX_CLOCK_SKEW;
+    // Trusted nodes take any version of a record that never expires.
+    let is_plausible = UnixTime::from_micros(current) <= now + 2 * MAX_CLOCK_SKEW
+        || attempt.lifetime.permanence == Permanence::Expected
+            && attempt.kept_until(now) == UnixTime::NEVER;
     if !is_plausible && attempt.is_pair() {
         return Err(QueryError::WrongClock.into());
     }

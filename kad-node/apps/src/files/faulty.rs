@@ -136,6 +136,7 @@ fn replica_count(replicas: usize) -> ReplicaCount {
 
 fn quorum_not_met() -> NodeError {
     NodeError::QuorumNotMet {
+        stale: None,
         shortfall: replica_count(0).check(None).unwrap_err(),
         replicas: None,
     }

@@ -84,7 +84,11 @@ fn selects(
 ) -> Result<bool, StoreError> {
     let has_ended = |raw: RawRecord, before: UnixTime| {
         let deleted = raw.issued().filter(|_| raw.is_tombstone());
-        entry.lease_ttl.is_none() && deleted.unwrap_or_else(|| raw.end()) <= now.min(before)
+        // A store that misses a drop checks only its pairs from before that drop. So the version has
+        // to be old too, as it exceeds the date of each value that it hides.
+        let written = UnixTime::from_micros(raw.version());
+        let ended = deleted.unwrap_or_else(|| raw.end()).max(written);
+        entry.lease_ttl.is_none() && ended <= now.min(before)
     };
     Ok(match visit {
         Visit::List { .. } if entry.is_tombstone => false,

@@ -162,6 +162,7 @@ impl Node {
             kind: slot.kind,
             read,
             quorum: None,
+            allow_stale: true,
         };
         let engine = &self.inner.engine;
         let (found, _): (outcome::Found<NodeAddress>, _) = engine.ask(command).await.ok()?;

@@ -15,6 +15,7 @@ use tokio::sync::watch::Receiver;
 use super::{Node, NodeStats, PeerContacts};
 use crate::connectivity::duplicate::Conflict;
 use crate::diagnostics::{IgnoredAddress, JoinState, TopSubnets};
+use crate::node::ReadOptions;
 use crate::{Mode, NodeError};
 
 /// The state of a node and probes of its network, as returned by [`Node::diagnostics`].
@@ -199,7 +200,7 @@ impl Diagnostics<'_> {
     ) -> Result<Vec<Holder<NodeAddress>>, NodeError> {
         Ok(self
             .node
-            .find(key, kind, Read::CountReplicas, None)
+            .find(key, kind, Read::CountReplicas, ReadOptions::ALLOW_STALE)
             .await?
             .0
             .holders)

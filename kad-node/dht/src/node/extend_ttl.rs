@@ -103,6 +103,7 @@ impl Node {
                         Ok(()) => Ok(count),
                         Err(shortfall) => Err(NodeError::QuorumNotMet {
                             shortfall,
+                            stale: None,
                             replicas: Some(Box::new(count)),
                         }),
                     }

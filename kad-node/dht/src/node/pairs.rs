@@ -16,7 +16,7 @@ use futures::stream::{BoxStream, Stream, StreamExt as _, TryStreamExt as _};
 use kad_core::cluster::scan::{Step, Unanswered};
 use kad_core::cluster::tombstones::TombstoneDrop;
 use kad_core::record::CLOCK_TOLERANCE;
-use kad_core::{Input, QueryError, UnixTime};
+use kad_core::{Input, NetworkKind, QueryError, UnixTime};
 
 pub use self::import::{FailedLine, ImportError, Imported, LineError, MAX_FAILED_LINES};
 use self::machines::Caller;
@@ -32,7 +32,7 @@ const MAX_ANNOUNCEMENTS: usize = 100;
 /// The peers whose clocks are read before pairs are discarded for their age.
 const CHECKED_CLOCKS: usize = 8;
 
-/// All key-value pairs of a cluster or of one node, as returned by [`Node::pairs`].
+/// All key-value pairs of a trusted network or of one node, as returned by [`Node::pairs`].
 ///
 /// ```
 /// # use kad_dht::{NetworkKind, Node};
@@ -59,6 +59,7 @@ const CHECKED_CLOCKS: usize = 8;
 pub struct Pairs<'a> {
     node: &'a Node,
     is_local: bool,
+    ignores_expires: bool,
 }
 
 /// The pairs that a list or an export covers.
@@ -66,6 +67,12 @@ pub struct Pairs<'a> {
 pub enum Scope {
     /// All pairs of the cluster, each confirmed by a read quorum.
     Cluster,
+    /// The pairs of all nodes of a private network that this node reaches, each confirmed by a read
+    /// quorum. Nodes that are away may have further pairs.
+    Reachable {
+        /// The number of those nodes that store pairs.
+        nodes: usize,
+    },
     /// The replicas and the leases in the store of this node. They are unconfirmed: other nodes may
     /// have further pairs, newer versions, and deletions. The validator is not asked.
     Node,
@@ -79,8 +86,8 @@ pub struct ListedPair {
     pub key: Bytes,
     /// Its value.
     pub pair: Pair,
-    /// When the value ends. `None` if the pair is permanent, or if this node has written it without
-    /// a TTL and republishes it.
+    /// The end of the TTL that its writer has asked for. `None` if the pair is permanent, or a lease
+    /// without a TTL.
     pub expires: Option<UnixTime>,
 }
 
@@ -106,8 +113,8 @@ pub struct Dropped {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum PairsError {
-    /// Too many storing nodes of the cluster do not answer, or their stores fail.
-    #[error("only {answering} of the {nodes} storing nodes of the cluster answer")]
+    /// Too many storing nodes do not answer, or their stores fail.
+    #[error("only {answering} of the {nodes} storing nodes answer")]
     Unanswered {
         /// The nodes that have answered each request.
         answering: usize,
@@ -124,8 +131,8 @@ pub enum PairsError {
     /// This node takes the kind of network from its bootstrap nodes, and none has answered yet.
     #[error("no bootstrap node has answered, so the kind of network is unknown")]
     UnknownNetworkKind,
-    /// Tombstones expire by themselves outside a cluster.
-    #[error("this node is not part of a cluster")]
+    /// Tombstones expire by themselves in an open network.
+    #[error("this node is part of an open network")]
     NotACluster,
     /// A lookup has failed, or the read of a pair has failed or was not confirmed.
     #[error(transparent)]
@@ -148,21 +155,23 @@ impl Node {
         Pairs {
             node: self,
             is_local: false,
+            ignores_expires: false,
         }
     }
 }
 
 impl Pairs<'_> {
     /// Makes a [`list`](Self::list) or an [`export`](Self::export) read only the store of this
-    /// node, also in a cluster. It then needs no peer, so the last surviving node can save its
+    /// node, in any network. It then needs no peer, so the last surviving node can save its
     /// pairs. They are unconfirmed, and their scope is [`Scope::Node`]. Default false.
     #[must_use]
     pub const fn local(self, is_local: bool) -> Self {
         Self { is_local, ..self }
     }
 
-    /// Lists the pairs whose keys begin with `prefix`, each once: all pairs of a cluster, and
-    /// elsewhere the pairs on this node. [`PairStream::scope`] says which.
+    /// Lists the pairs whose keys begin with `prefix`, each once: all pairs of a cluster, those of
+    /// the reachable nodes of a private network, or in an open network the pairs on this node.
+    /// [`PairStream::scope`] says which.
     ///
     /// The list is not a snapshot: a pair that is written or deleted meanwhile may or may not be
     /// in it. Keys are hashed, so each storing node examines all its pairs, whatever the prefix.
@@ -178,14 +187,18 @@ impl Pairs<'_> {
         prefix: impl AsRef<[u8]>,
     ) -> Result<PairStream<ListedPair>, PairsError> {
         let prefix = Bytes::copy_from_slice(prefix.as_ref());
-        let scope = if self.is_local {
-            Scope::Node
+        let node = self.node.clone();
+        if self.is_local || !self.network_kind().await?.is_trusted() {
+            let scope = Scope::Node;
+            let items = list::of_node(node, prefix);
+            return Ok(PairStream { scope, items });
+        }
+
+        let (items, nodes) = list::of_network(node, prefix).await?;
+        let scope = if self.node.network_kind().has_roster() {
+            Scope::Cluster
         } else {
-            self.scope().await?
-        };
-        let items = match scope {
-            Scope::Cluster => list::of_cluster(self.node.clone(), prefix).await?,
-            Scope::Node => list::of_node(self.node.clone(), prefix),
+            Scope::Reachable { nodes }
         };
         Ok(PairStream { scope, items })
     }
@@ -209,11 +222,12 @@ impl Pairs<'_> {
     }
 
     /// Frees the space of the pairs that were deleted, or whose TTL has ended, at least `age` ago,
-    /// on all nodes of the cluster.
+    /// on all nodes of a trusted network.
     ///
-    /// A machine that is away, and a restored backup, later [set aside](Node::set_aside) their pairs that
-    /// the cluster lacks. **A node that still republishes an old value brings it back.** Choose an age
-    /// above the longest absence of such a node, and above the repair interval of one hour.
+    /// In a cluster, a machine that is away and a restored backup later [set aside](Node::set_aside) their
+    /// pairs that the cluster lacks. **In a private network, a node that was away for longer than `age`
+    /// brings its old values back.** So does a node that still republishes an old value, in any network.
+    /// Choose an age above the longest absence, and above the repair interval of one hour.
     ///
     /// # Errors
     /// [`PairsError::NotACluster`]. [`PairsError::Unanswered`] unless all voters answer; nothing
@@ -223,7 +237,7 @@ impl Pairs<'_> {
     /// # Cancel safety
     /// If the future is dropped, repair restores the tombstones that only some nodes have dropped.
     pub async fn drop_tombstones(self, age: Duration) -> Result<Dropped, PairsError> {
-        if self.scope().await? != Scope::Cluster {
+        if !self.network_kind().await?.is_trusted() {
             return Err(PairsError::NotACluster);
         }
         let (caller, machines) = Caller::find(self.node.clone()).await?;
@@ -231,7 +245,7 @@ impl Pairs<'_> {
         self.check_clock().await?;
 
         let announced = self.announce_drop().await?;
-        let mut drop = TombstoneDrop::new(machines, &announced, self.node.now() - age)?;
+        let mut drop = TombstoneDrop::new(machines, announced.as_ref(), self.node.now() - age)?;
         let dropped = loop {
             match drop.advance()? {
                 Step::Ask(round) => drop.on_answers(caller.ask(round).await),
@@ -248,17 +262,18 @@ impl Pairs<'_> {
         })
     }
 
-    /// Announces a drop of tombstones. Returns the roster once all voters have saved the drop, or after
-    /// the last announcement.
-    async fn announce_drop(self) -> Result<Roster, PairsError> {
+    /// Announces a drop of tombstones to a cluster. Returns the roster once all voters have saved the
+    /// drop, or after the last announcement.
+    async fn announce_drop(self) -> Result<Option<Roster>, PairsError> {
         self.node.inner.engine.feed(Input::AnnounceDrop).await?;
         let mut announcements = 0;
         loop {
-            let roster = self.node.refresh_roster().await?;
-            let roster = roster.ok_or(PairsError::NotACluster)?;
+            let Some(roster) = self.node.refresh_roster().await? else {
+                return Ok(None);
+            };
             announcements += 1;
             if roster.unaware_of_drop == 0 || announcements == MAX_ANNOUNCEMENTS {
-                return Ok(roster);
+                return Ok(Some(roster));
             }
             tokio::time::sleep(ANNOUNCEMENT_INTERVAL).await;
         }
@@ -289,7 +304,7 @@ impl Pairs<'_> {
         Ok(())
     }
 
-    async fn scope(self) -> Result<Scope, PairsError> {
+    async fn network_kind(self) -> Result<NetworkKind, PairsError> {
         // A joiner learns the kind of network from its peers.
         let _ = self.node.joined().await;
         let engine = &self.node.inner.engine;
@@ -297,10 +312,9 @@ impl Pairs<'_> {
             .inspect(|machine| machine.config().knows_network_kind)
             .await?;
 
-        if self.node.network_kind().has_roster() {
-            Ok(Scope::Cluster)
-        } else if is_known {
-            Ok(Scope::Node)
+        let kind = self.node.network_kind();
+        if is_known || kind.has_roster() {
+            Ok(kind)
         } else {
             Err(PairsError::UnknownNetworkKind)
         }

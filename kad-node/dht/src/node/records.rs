@@ -18,13 +18,29 @@ pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
     chosen_key(name.as_ref())
 }
 
+/// The options of a read that concern its quorum.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ReadOptions {
+    pub(crate) quorum: Option<usize>,
+    pub(crate) allow_stale: bool,
+}
+
+impl ReadOptions {
+    pub(crate) const ALLOW_STALE: Self = Self {
+        quorum: None,
+        allow_stale: true,
+    };
+}
+
 impl Node {
     pub(crate) async fn read_value(
         &self,
         key: Key,
         read: Read,
     ) -> Result<Option<Value>, NodeError> {
-        let (found, stats) = self.find(key, Kind::Immutable, read, None).await?;
+        let (found, stats) = self
+            .find(key, Kind::Immutable, read, ReadOptions::default())
+            .await?;
         Ok(Value::of(&found.records, stats))
     }
 
@@ -33,9 +49,9 @@ impl Node {
         &self,
         key: Key,
         kind: Kind,
-        quorum: Option<usize>,
+        options: ReadOptions,
     ) -> Result<Listing<Entry>, NodeError> {
-        let (found, _) = self.find(key, kind, Read::Quorum, quorum).await?;
+        let (found, _) = self.find(key, kind, Read::Quorum, options).await?;
         Ok(self.entries_of(&found))
     }
 
@@ -51,20 +67,18 @@ impl Node {
         &self,
         key: Key,
         count: usize,
-        quorum: Option<usize>,
+        options: ReadOptions,
     ) -> Result<Listing<Provider>, NodeError> {
         let (found, _) = self
-            .find(key, Kind::Provider, Read::Providers(count), quorum)
+            .find(key, Kind::Provider, Read::Providers(count), options)
             .await?;
-        let providers = found
-            .records
-            .iter()
-            .filter_map(|record| self.provider_of(record));
-        Ok(Listing::new(
-            providers.collect(),
-            found.is_complete,
-            found.is_confirmed(),
-        ))
+        Ok(self.providers_of(&found))
+    }
+
+    pub(super) fn providers_of(&self, found: &outcome::Found<NodeAddress>) -> Listing<Provider> {
+        let records = found.records.iter();
+        let providers = records.filter_map(|record| self.provider_of(record));
+        Listing::new(providers.collect(), found.is_complete, found.is_confirmed())
     }
 
     pub(super) fn provider_of(&self, announcement: &Record) -> Option<Provider> {
@@ -84,18 +98,25 @@ impl Node {
         key: Key,
         kind: Kind,
         read: Read,
-        quorum: Option<usize>,
+        options: ReadOptions,
     ) -> Result<(outcome::Found<NodeAddress>, QueryStats), NodeError> {
         if self.inner.policy.denies_key(key) {
             return Err(Refusal::new("the key is on the deny list").into());
         }
+
+        // The error of the state machine has no place for the records that were found.
         let command = Command::Get {
             key,
             kind,
             read,
-            quorum,
+            quorum: options.quorum,
+            allow_stale: true,
         };
-        self.inner.engine.ask(command).await
+        let (found, stats) = self.inner.engine.ask(command).await?;
+        if !options.allow_stale {
+            self.check_confirmed(kind, &found, stats)?;
+        }
+        Ok((found, stats))
     }
 
     /// The first k nodes in the order of holders of a key. Unlike in [`closest`](Self::closest), the

@@ -105,9 +105,10 @@ pub struct Stored {
     /// pair has replaced; `None` if there was no value. Other writes do not read first, and always
     /// have `None`.
     pub previous: Option<u64>,
-    /// Whether a concurrent write has replaced this key-value pair already.
+    /// Whether a concurrent write has replaced this value already. If that write was sent in place of
+    /// this write, the other fields describe it.
     pub is_superseded: bool,
-    /// When it expires, unless it is republished; [`UnixTime::NEVER`] for a permanent pair.
+    /// When it expires, unless it is republished; [`UnixTime::NEVER`] if it is permanent.
     pub expires: UnixTime,
     /// What keeps it in the network: its holders for good, a lease of this node, or only its TTL.
     pub retention: Retention,
@@ -151,9 +152,9 @@ pub struct SignedValue {
     pub version: u64,
     /// Its owner.
     pub owner: PublicKey,
-    /// When it expires.
+    /// When the value ends; [`UnixTime::NEVER`] if it is [permanent](Retention::Permanent).
     pub expires: UnixTime,
-    /// Whether a read quorum has answered. If not, a newer version may exist.
+    /// Whether a read quorum has answered. Only a [stale](crate::Get::allow_stale) value lacks that.
     pub is_confirmed: bool,
     /// Number of holders that answered. Some may have had an older version.
     pub holders: usize,
@@ -176,7 +177,7 @@ pub struct Pair {
     /// When the value ends, unless its writer republishes it; [`UnixTime::NEVER`] if the pair is
     /// [permanent](Retention::Permanent).
     pub expires: UnixTime,
-    /// Whether a read quorum has answered. If not, a newer version may exist.
+    /// Whether a read quorum has answered. Only a [stale](crate::Get::allow_stale) value lacks that.
     pub is_confirmed: bool,
 }
 

@@ -4,7 +4,7 @@ use kad_core::outcome::{Found, QueryStats};
 use kad_core::{Key, Kind, NodeId, Read, Record, UnixTime};
 use kad_net::quic::NodeAddress;
 
-use super::{Node, Pair, SignedValue};
+use super::{Node, Pair, ReadOptions, SignedValue};
 use crate::{NodeError, Refusal};
 
 /// Result of a read.
@@ -30,18 +30,18 @@ impl Node {
     pub(super) async fn read_signed(
         &self,
         key: Key,
-        quorum: Option<usize>,
+        options: ReadOptions,
     ) -> Result<NewestVersion, NodeError> {
-        self.newest(key, Kind::Signed, quorum).await
+        self.newest(key, Kind::Signed, options).await
     }
 
     pub(super) async fn read_pair(
         &self,
         key: &[u8],
-        quorum: Option<usize>,
+        options: ReadOptions,
     ) -> Result<Option<Pair>, NodeError> {
         let key = self.checked_key(Kind::KeyValue, key)?;
-        let newest = self.newest(key, Kind::KeyValue, quorum).await?;
+        let newest = self.newest(key, Kind::KeyValue, options).await?;
         Ok(newest.version(self.now()).map(Pair::new))
     }
 
@@ -49,9 +49,9 @@ impl Node {
         &self,
         key: Key,
         kind: Kind,
-        quorum: Option<usize>,
+        options: ReadOptions,
     ) -> Result<NewestVersion, NodeError> {
-        let (found, stats) = self.find(key, kind, Read::Quorum, quorum).await?;
+        let (found, stats) = self.find(key, kind, Read::Quorum, options).await?;
         Ok(NewestVersion::new(found, stats))
     }
 }

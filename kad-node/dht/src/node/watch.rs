@@ -31,6 +31,14 @@ use crate::{Entry, NodeError};
 /// machine sleeps.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The options of a [`Watch`](crate::Watch).
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct WatchOptions {
+    pub(super) after: u64,
+    pub(super) limit: Option<usize>,
+    pub(super) allow_stale: bool,
+}
+
 /// A change of a watched record: of a signed record, or of a key-value [`Pair`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -105,7 +113,8 @@ impl Node {
         kind: Kind,
         client: Source,
     ) -> BoxStream<'static, Result<Listing<Record>, NodeError>> {
-        self.observe(View::for_client(key, kind, client), |_, view, now, _| {
+        let view = View::for_client(key, kind, client);
+        self.observe(view, true, |_, view, now, _| {
             let records = view.records().filter(|record| record.expiry() > now);
             let is_confirmed = view.failure.is_none();
             vec![Listing::new(
@@ -121,20 +130,21 @@ impl Node {
         &self,
         key: Key,
         kind: Kind,
+        options: WatchOptions,
     ) -> BoxStream<'static, Result<Listing<Entry>, NodeError>> {
         let to_entries = |node: &Self, records: Vec<&Record>| {
             let to_entry = |record| node.inner.policy.entry(record);
             records.into_iter().map(to_entry).collect()
         };
         let identity = |entry: &Entry| (entry.subkey, entry.value.clone());
-        self.watch_list(key, kind, to_entries, identity)
+        self.watch_list(key, kind, options, to_entries, identity)
     }
 
-    /// Watches a random but stable choice of at most `count` providers of a key.
+    /// Watches a random but stable choice of the providers of a key.
     pub(super) fn watch_providers(
         &self,
         key: Key,
-        count: usize,
+        options: WatchOptions,
     ) -> BoxStream<'static, Result<Listing<Provider>, NodeError>> {
         let order = self.inner.environment.random();
         let choose = move |node: &Self, records: Vec<&Record>| {
@@ -144,7 +154,7 @@ impl Node {
                     .filter_map(|record| node.provider_of(record)),
             );
             providers.sort_by_cached_key(|provider| rank(&order, provider.id));
-            providers.truncate(count);
+            providers.truncate(options.limit.unwrap_or(usize::MAX));
             providers
         };
         let identity = |provider: &Provider| {
@@ -154,7 +164,7 @@ impl Node {
                 provider.payload.clone(),
             )
         };
-        self.watch_list(key, Kind::Provider, choose, identity)
+        self.watch_list(key, Kind::Provider, options, choose, identity)
     }
 
     /// Yields the items that `to_items` makes of the live records under a key, whenever the
@@ -163,12 +173,14 @@ impl Node {
         &self,
         key: Key,
         kind: Kind,
+        options: WatchOptions,
         to_items: impl Fn(&Self, Vec<&Record>) -> Vec<T> + Send + 'static,
         identity: fn(&T) -> I,
     ) -> BoxStream<'static, Result<Listing<T>, NodeError>> {
         let mut last = None;
         self.observe(
             View::new(key, kind),
+            options.allow_stale,
             move |node, view, now, has_recovered| {
                 let live = Vec::from_iter(view.records().filter(|record| record.is_live(now)));
                 let count = live.len();
@@ -190,12 +202,13 @@ impl Node {
     pub(super) fn watch_slot<T: Send + 'static>(
         &self,
         slot: Slot,
-        after: u64,
+        options: WatchOptions,
         convert: fn(SignedValue) -> T,
     ) -> BoxStream<'static, Result<Change<T>, NodeError>> {
-        let mut reported = Reported::Before(after);
+        let mut reported = Reported::Before(options.after);
         self.observe(
             View::new(slot.key, slot.kind),
+            options.allow_stale,
             move |node, view, now, has_recovered| {
                 let record = view.records().next().filter(|record| record.expiry() > now);
                 let (holders, stats) = view.read.unwrap_or_default();
@@ -226,12 +239,13 @@ impl Node {
     fn observe<T: Send + 'static>(
         &self,
         view: View,
+        allow_stale: bool,
         report: impl FnMut(&Self, &View, UnixTime, bool) -> Vec<T> + Send + 'static,
     ) -> BoxStream<'static, Result<T, NodeError>> {
         let node = self.clone();
         let start = async move {
             stream::unfold(
-                (Observer::start(node, view), report),
+                (Observer::start(node, view, allow_stale), report),
                 |(mut observer, mut report)| async move {
                     let items = observer.next(&mut report).await?;
                     Some((stream::iter(items), (observer, report)))
@@ -295,6 +309,8 @@ fn rank(seed: &[u8; 32], id: NodeId) -> [u8; 32] {
 struct Observer {
     node: Node,
     view: watch::Receiver<View>,
+    /// Whether changes are reported while reads fail.
+    allow_stale: bool,
     /// The number of failed reads when the latest error was yielded.
     reported_failures: u64,
     /// Whether an error was yielded, and no recovery since.
@@ -304,13 +320,14 @@ struct Observer {
 }
 
 impl Observer {
-    fn start(node: Node, view: View) -> Self {
+    fn start(node: Node, view: View, allow_stale: bool) -> Self {
         let (sender, view) = watch::channel(view);
         let refreshing = Refresher::new(node.clone(), sender).run();
         let task = TaskGuard::spawn(node.inner.tasks.finite("watch", refreshing.map(drop)));
         Self {
             node,
             view,
+            allow_stale,
             reported_failures: 0,
             is_failing: false,
             next_expiry: None,
@@ -348,7 +365,7 @@ impl Observer {
         self.is_failing = view.failure.is_some();
         self.reported_failures = view.failures;
 
-        if view.read.is_some() {
+        if view.read.is_some() && (self.allow_stale || !self.is_failing) {
             let reported = report(&self.node, &view, now, has_recovered);
             items.extend(reported.into_iter().map(Ok));
         }

@@ -7,6 +7,7 @@ use kad_core::limits::Source;
 use kad_core::operation::{Draft, PutOptions};
 use kad_core::{Contact, Key, Kind, Listing, Read, Record};
 
+use crate::node::ReadOptions;
 use crate::{Node, NodeError, Stored};
 
 /// Reads the records under a key from a quorum, in the order of their subkeys. Tombstones are
@@ -15,12 +16,9 @@ use crate::{Node, NodeError, Stored};
 /// # Errors
 /// As for [`Get`](crate::Get).
 pub async fn get(node: &Node, key: Key, kind: Kind) -> Result<Listing<Record>, NodeError> {
-    let read = match kind {
-        Kind::Immutable => Read::First,
-        Kind::Provider => Read::Providers(usize::MAX),
-        _ => Read::Quorum,
-    };
-    let (found, _) = node.find(key, kind, read, None).await?;
+    // The client combines the answers of several gateways, and decides about a stale value.
+    let options = ReadOptions::ALLOW_STALE;
+    let (found, _) = node.find(key, kind, Read::of(kind), options).await?;
 
     let is_confirmed = found.is_confirmed();
     let is_complete = found.is_complete || !kind.has_subkeys();

@@ -15,9 +15,9 @@ export interface Pair extends Value {
   version: bigint;
   /** The id that signed this version. Any peer may write a pair, and so may a gateway. */
   writer: string;
-  /** When the value expires; `null` for a permanent pair of a cluster. */
+  /** When the value expires; `null` for a permanent pair of trusted nodes. */
   expires: Date | null;
-  /** Whether a quorum has answered. If not, a newer version may exist. */
+  /** Whether a quorum has answered. Only `allowStale` returns a value without that. */
   confirmed: boolean;
 }
 

@@ -8,7 +8,15 @@ import { readList } from "../quorum/read.js";
 import { write } from "../quorum/write.js";
 import { buildSigned, checkTtl, checkValue, nextVersion } from "../record/build.js";
 import { Kind, type KadRecord } from "../record/layout.js";
-import type { ListChange, Listing, Options, PutOptions, Stored, Watch } from "../results.js";
+import type {
+  ListChange,
+  Listing,
+  Options,
+  PutOptions,
+  ReadOptions,
+  Stored,
+  Watch,
+} from "../results.js";
 import { toDate } from "../time.js";
 import { reportLists } from "../watch/events.js";
 import type { Watches } from "../watch/watches.js";
@@ -54,12 +62,12 @@ export class Providers {
   }
 
   /** Lists the providers, in the order of their ids. */
-  async get(key: string, options: Options = {}): Promise<Listing<Provider>> {
+  async get(key: string, options: ReadOptions = {}): Promise<Listing<Provider>> {
     return readList(this.#context, targetOf(key), toProvider, options);
   }
 
   /** Reports the list, and again whenever a provider appears, changes, withdraws or expires. */
-  watch(key: string, options: Options = {}): Watch<ListChange<Provider>> {
+  watch(key: string, options: ReadOptions = {}): Watch<ListChange<Provider>> {
     return this.#watches.open(targetOf(key), reportLists(toProvider), options);
   }
 

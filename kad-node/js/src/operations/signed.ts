@@ -14,11 +14,12 @@ import {
   type Change,
   type Options,
   type PutOptions,
+  type ReadOptions,
   type Stored,
   type Value,
   type Watch,
 } from "../results.js";
-import { toDate } from "../time.js";
+import { NEVER, toDate } from "../time.js";
 import { reportChanges } from "../watch/events.js";
 import type { Watches } from "../watch/watches.js";
 
@@ -27,8 +28,9 @@ export interface SignedValue extends Value {
   version: bigint;
   /** The id of the owner. */
   owner: string;
-  expires: Date;
-  /** Whether a quorum has answered. If not, a newer version may exist. */
+  /** When the value expires; `null` for a permanent record of trusted nodes. */
+  expires: Date | null;
+  /** Whether a quorum has answered. Only `allowStale` returns a value without that. */
   confirmed: boolean;
 }
 
@@ -55,7 +57,7 @@ export class SignedRecords {
   }
 
   /** Reads the newest version; `null` if a quorum confirms that there is no value. */
-  async get(owner: string, name: Data, options: Options = {}): Promise<SignedValue | null> {
+  async get(owner: string, name: Data, options: ReadOptions = {}): Promise<SignedValue | null> {
     return readOne(this.#context, targetOf(owner, name), toSignedValue, options);
   }
 
@@ -66,7 +68,7 @@ export class SignedRecords {
   }
 
   /** Reports the current version, and then each newer version, deletion and expiry. */
-  watch(owner: string, name: Data, options: Options = {}): Watch<Change<SignedValue>> {
+  watch(owner: string, name: Data, options: ReadOptions = {}): Watch<Change<SignedValue>> {
     return this.#watches.open(targetOf(owner, name), reportChanges(toSignedValue), options);
   }
 
@@ -83,9 +85,11 @@ export class SignedRecords {
     const keypair = await this.#context.keypair();
 
     const build = (now: bigint, previous?: KadRecord) => {
-      // If the predecessor expired later, holders that miss this write would bring it back.
-      const issued = max(now, previous?.issued ?? now);
-      const expiry = value ? max(now + ttl, previous?.expiry ?? now) : issued + network.maxTtl;
+      // If the predecessor expired later, holders that miss this write would bring it back. No
+      // record of a client can outlast a permanent predecessor.
+      const dated = previous?.expiry === NEVER ? undefined : previous;
+      const issued = max(now, dated?.issued ?? now);
+      const expiry = value ? max(now + ttl, dated?.expiry ?? now) : issued + network.maxTtl;
       const version = nextVersion(previous);
       return buildSigned(
         { kind: Kind.signed, name, value, version, issued, expiry },
@@ -107,7 +111,7 @@ function toSignedValue(record: KadRecord, confirmed: boolean): SignedValue {
     ...toValue(record.value),
     version: record.version,
     owner: idOf(record.author),
-    expires: toDate(record.expiry),
+    expires: record.end === NEVER ? null : toDate(record.end),
     confirmed,
   };
 }

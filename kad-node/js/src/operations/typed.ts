@@ -16,6 +16,7 @@ import {
   type ListChange,
   type Listing,
   type Options,
+  type ReadOptions,
   type Stored,
   type Value,
   type Watch,
@@ -61,12 +62,12 @@ export class TypedRecords {
   }
 
   /** Lists the newest valid record of each subkey. */
-  async get(key: Data, options: Options = {}): Promise<Listing<Entry>> {
+  async get(key: Data, options: ReadOptions = {}): Promise<Listing<Entry>> {
     return readList(this.#context, this.#target(key), toEntry, options);
   }
 
   /** Reports the list, and again whenever a record appears, changes or expires. */
-  watch(key: Data, options: Options = {}): Watch<ListChange<Entry>> {
+  watch(key: Data, options: ReadOptions = {}): Watch<ListChange<Entry>> {
     return this.#watches.open(this.#target(key), reportLists(toEntry), options);
   }
 

@@ -3,11 +3,11 @@
  * that has read from a quorum of holders, so the greatest verified record is current.
  */
 
-import type { KadError } from "../error.js";
-import { checkOptions } from "../options.js";
+import { KadError } from "../error.js";
+import { checkOptions, READ_OPTIONS } from "../options.js";
 import { hasSubkeys, isLive, Kind, type KadRecord } from "../record/layout.js";
 import { RecordSet } from "../record/precedence.js";
-import type { Listing, Options } from "../results.js";
+import type { Listing, ReadOptions } from "../results.js";
 import { CLOCK_TOLERANCE, unixNow } from "../time.js";
 import { fetchAnswer, type Answer, type Target } from "./answer.js";
 import { checkOffset } from "./clock.js";
@@ -32,10 +32,11 @@ export async function readOne<T>(
   context: Context,
   target: Target,
   convert: Convert<T>,
-  options: Options,
+  options: ReadOptions,
 ): Promise<T | null> {
-  const { items } = await readList(context, target, convert, options);
-  return items[0] ?? null;
+  return readAs(context, target, options, ({ live: [record], error }) =>
+    record ? convert(record, !error) : null,
+  );
 }
 
 /** Reads a key with subkeys. An empty list is always confirmed. */
@@ -43,13 +44,37 @@ export async function readList<T>(
   context: Context,
   target: Target,
   convert: Convert<T>,
-  options: Options,
+  options: ReadOptions,
 ): Promise<Listing<T>> {
-  checkOptions(options);
+  return readAs(context, target, options, ({ live, isComplete, error }) => ({
+    items: live.map((record) => convert(record, !error)),
+    complete: isComplete,
+    confirmed: !error,
+  }));
+}
+
+/** Fails if the read is unconfirmed, unless the caller allows that. The error offers the result. */
+async function readAs<T>(
+  context: Context,
+  target: Target,
+  options: ReadOptions,
+  toResult: (found: Found) => T,
+): Promise<T> {
+  // The hash confirms an immutable value.
+  const canChange = target.kind !== Kind.immutable;
+  checkOptions(options, canChange ? READ_OPTIONS : undefined);
+
   const found = await read(context, target, context.deadline(options));
-  const confirmed = !found.error;
-  const items = found.live.map((record) => convert(record, confirmed));
-  return { items, complete: found.isComplete, confirmed };
+  const result = toResult(found);
+  if (found.error && canChange && !options.allowStale) {
+    const { code, message, hint, cause } = found.error;
+    throw new KadError(code, message, {
+      hint: `${hint}; or accept a value that may be outdated with the option \`allowStale\``,
+      cause,
+      stale: result,
+    });
+  }
+  return result;
 }
 
 /** Fails if the read is unconfirmed and has found no value. */

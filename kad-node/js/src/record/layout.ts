@@ -2,6 +2,7 @@
 
 import { fromBigEndian, KEY_BYTES } from "../bytes.js";
 import { chosenKey, hash, signedKey } from "../hash.js";
+import { NEVER } from "../time.js";
 import { Reader } from "../wire/bincode.js";
 import { RecordError } from "./error.js";
 
@@ -11,6 +12,8 @@ export const MAX_TYPE_ID = 239;
 
 export const LAYOUT_VERSION = 1;
 export const TOMBSTONE = 1;
+/** Marks a signed record that never expires, and whose field `expiry` has the end of its value. */
+const KEPT = 2;
 export const SIGNATURE_BYTES = 64;
 export const NO_SUBKEY = new Uint8Array(KEY_BYTES);
 
@@ -34,7 +37,7 @@ export interface KadRecord {
   issued: bigint;
   /** When holders drop the record. */
   expiry: bigint;
-  /** When readers stop getting the value. It differs from `expiry` only in a pair. */
+  /** When readers stop getting the value. Holders may keep a pair or a signed record for longer. */
   end: bigint;
 }
 
@@ -127,14 +130,16 @@ function parseMutable(reader: Reader, kind: number, layout: Layout): Fields {
   const authorOrSubkey = reader.take(KEY_BYTES);
   const version = readU64();
   const issued = isSigned ? readU64() : 0n;
-  const expiry = readU64();
-  const end = kind === Kind.pair ? readU64() : expiry;
+  const expiryField = readU64();
+  const end = kind === Kind.pair ? readU64() : expiryField;
+  const isKept = flags === KEPT && kind === Kind.signed && end !== NEVER;
+  const expiry = isKept ? NEVER : expiryField;
   const nameLength = Number(fromBigEndian(reader.take(layout.lengthField)));
   const name = reader.take(nameLength);
   const value = reader.take(reader.remaining - (isSigned ? SIGNATURE_BYTES : 0));
 
   const isTombstone = flags === TOMBSTONE && isSigned && value.length === 0;
-  const hasValidFlags = flags === 0 || isTombstone;
+  const hasValidFlags = flags === 0 || isTombstone || isKept;
   if (!hasValidFlags || nameLength < layout.minName || nameLength > layout.maxName) {
     throw new RecordError("malformed");
   }

@@ -58,9 +58,10 @@ export function showsWrongClock(record: KadRecord, error: RecordError, now: bigi
 
 async function verifySigned(record: KadRecord, network: Network, now: bigint): Promise<void> {
   const latest = now + MAX_CLOCK_SKEW;
-  // The version of a pair is a date too, so that the next writer can always exceed it.
-  const versionDate = record.kind === Kind.pair ? record.version / 1_000_000n : 0n;
-  if (max(record.issued, versionDate) > latest) {
+  // The version of a pair that expires is a date too, so that the next writer can always exceed it.
+  const isDated = record.kind === Kind.pair && record.expiry !== NEVER;
+  const versionDate = isDated ? record.version / 1_000_000n : 0n;
+  if (record.end !== NEVER && max(record.issued, versionDate) > latest) {
     throw new RecordError("from_the_future");
   }
   if (!hasValidTtl(record, network.maxTtl, latest)) {
@@ -84,10 +85,13 @@ function hasValidTtl(record: KadRecord, maxTtl: bigint, latest: bigint): boolean
     const isWithin = (time: bigint, limit: bigint) => time <= limit || time === NEVER;
     return end <= expiry && isWithin(end, longest) && isWithin(expiry, latest + maxTtl);
   }
+  if (record.kind === Kind.signed && end === NEVER) {
+    return true;
+  }
   if (record.isTombstone) {
     return expiry === longest;
   }
-  return issued <= expiry && expiry <= longest;
+  return issued <= end && end <= longest;
 }
 
 async function verifyTyped(

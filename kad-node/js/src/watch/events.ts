@@ -36,9 +36,10 @@ export function reportChanges<T>(convert: Convert<T>): Reporter<Change<T>> {
     return undefined;
   }
 
-  return ({ records, isReady, isConfirmed, error }) => {
+  return ({ records, allowStale, isReady, isConfirmed, error }) => {
     const [record] = records.sorted();
-    const change = isReady && record ? changeTo(record, isConfirmed && !error) : undefined;
+    const mayReport = isReady && (allowStale || !error);
+    const change = mayReport && record ? changeTo(record, isConfirmed && !error) : undefined;
     if (change || error?.code === reportedError) {
       return change;
     }

@@ -8,6 +8,7 @@ import { read } from "../quorum/read.js";
 import { hasSubkeys, type KadRecord } from "../record/layout.js";
 import { RecordSet } from "../record/precedence.js";
 import { verify } from "../record/verify.js";
+import type { ReadOptions } from "../results.js";
 import { unixNow } from "../time.js";
 
 /** The interval of reads while WATCH requests may miss changes. */
@@ -19,6 +20,8 @@ export type Health = "live" | "partial" | "down";
 
 export class Subscription {
   readonly target: Target;
+  /** Whether an unconfirmed read counts as a success. */
+  readonly allowStale: boolean;
   readonly records = new RecordSet();
   /** Whether a read has succeeded. Until then, `records` may hold one gateway's replay. */
   isReady = false;
@@ -38,8 +41,14 @@ export class Subscription {
   #readInterval = READ_INTERVAL_MS;
 
   /** `notify` is called whenever the state may have changed. */
-  constructor(context: Context, target: Target, signal: AbortSignal, notify: () => void) {
+  constructor(
+    context: Context,
+    target: Target,
+    { signal, allowStale = false }: ReadOptions & { signal: AbortSignal },
+    notify: () => void,
+  ) {
     this.target = target;
+    this.allowStale = allowStale;
     this.#context = context;
     this.#signal = signal;
     this.#notify = notify;
@@ -101,6 +110,9 @@ export class Subscription {
     try {
       const deadline = this.#context.deadline({ signal: this.#signal });
       const found = await read(this.#context, this.target, deadline);
+      if (found.error && !this.allowStale) {
+        throw found.error;
+      }
 
       // Any peer can add to a list, so a list that has reached the limit starts again.
       if (this.records.bytes >= MAX_LIST_BYTES) {

@@ -1,10 +1,10 @@
 /** All watches of a client: their assignment to shared requests, and their streams. */
 
 import { onAbort } from "../async.js";
-import { checkOptions } from "../options.js";
+import { checkOptions, READ_OPTIONS } from "../options.js";
 import type { Target } from "../quorum/answer.js";
 import type { Context } from "../quorum/context.js";
-import type { Options, Watch } from "../results.js";
+import type { ReadOptions, Watch } from "../results.js";
 import type { Reporter } from "./events.js";
 import { Group } from "./group.js";
 import { Subscription } from "./subscription.js";
@@ -26,8 +26,8 @@ export class Watches {
     this.#context = context;
   }
 
-  open<T>(target: Target, report: Reporter<T>, options: Options): Watch<T> {
-    checkOptions(options);
+  open<T>(target: Target, report: Reporter<T>, options: ReadOptions): Watch<T> {
+    checkOptions(options, READ_OPTIONS);
     const closed = new AbortController();
     const stream = this.#stream(target, report, options, closed);
 
@@ -44,11 +44,16 @@ export class Watches {
   async *#stream<T>(
     target: Target,
     report: Reporter<T>,
-    options: Options,
+    options: ReadOptions,
     closed: AbortController,
   ): Watch<T> {
     let wake = () => {};
-    const subscription = new Subscription(this.#context, target, closed.signal, () => wake());
+    const subscription = new Subscription(
+      this.#context,
+      target,
+      { ...options, signal: closed.signal },
+      () => wake(),
+    );
     const removeListener = onAbort(options.signal, () => closed.abort());
 
     this.#add(subscription);

@@ -85,17 +85,17 @@ pub(super) async fn get(
 
     let mut reads = Vec::with_capacity(keys.len());
     let get = api.node.get_many(keys, |read| reads.push(read));
-    let report = get.quorum(quorum).await?;
+    let report = get.quorum(quorum).allow_stale(query.allow_stale).await?;
 
     reads.sort_unstable_by_key(|read| read.position);
     let errors = reads.iter().filter_map(|read| read.outcome.as_ref().err());
     let problems = Vec::from_iter(errors.cloned().map(Problem::from));
     let problem = Problem::of_parts(&problems, false, |main| describe_failure(report, main));
 
-    let outcomes = reads.into_iter().map(|read| match read.outcome {
+    let outcomes = reads.into_iter().map(move |read| match read.outcome {
         Ok(Some(pair)) => GetOutcome::Record(pair_record(read.key, &pair)),
         Ok(None) => GetOutcome::Problem(not_found()),
-        Err(error) => GetOutcome::Problem(error.into()),
+        Err(error) => GetOutcome::Problem(api.read_problem(read.key, error)),
     });
     Ok(respond(turn, problem, report.failed, outcomes))
 }

@@ -13,20 +13,23 @@ use super::files::pieces;
 use super::pairs::needs_running_node;
 use crate::NodeError;
 use crate::api::Api;
+use crate::api::extract::Query;
 use crate::api::server::Connection;
-use crate::api::types::{FailedImport, FailedLine, Imported, Problem};
+use crate::api::types::{FailedImport, FailedLine, ImportQuery, Imported, Problem};
 use crate::pairs::{self, ImportError, LineError};
 
 const FORMAT_REMEDY: &str = "an import takes JSON Lines in UTF-8, with one object such as \
     {\"key\":\"city\",\"value\":\"Paris\"} on each line; save UTF-16 as UTF-8, and convert a JSON \
     array with jq -c '.[]'";
 
-const EXPIRED_REMEDY: &str = "to store the pairs without a TTL, remove their field 'expires'";
+const EXPIRED_REMEDY: &str = "an export of release 0.6 may have the ends of leases in 'expires'; to store the \
+    pairs without a TTL, add --ignore-expires (in the HTTP API: ignore_expires=true)";
 
 const TTL_REMEDY: &str = "give 'expires' in seconds since 1970, by default at most 7 days ahead";
 
 pub(super) async fn import(
     State(api): State<Api>,
+    Query(query): Query<ImportQuery>,
     connection: Connection,
     body: Body,
 ) -> Result<Response, Problem> {
@@ -34,13 +37,14 @@ pub(super) async fn import(
     api.prepare_write().await?;
     if !api.may_write_lasting_pairs() {
         return Err(needs_running_node(
-            "outside a cluster, a node has to republish the pairs that it imports",
+            "in an open network, a node has to republish the pairs that it imports",
         ));
     }
 
     let mut body = body.into_data_stream().fuse();
     let input = StreamReader::new(pieces(Bytes::new(), Some(&mut body), &mut turn));
-    let result = api.node.pairs().import(input).await;
+    let pairs = api.node.pairs().ignore_expires(query.ignore_expires);
+    let result = pairs.import(input).await;
 
     // Many clients read no response before they have sent their whole request. Other clients get
     // the response immediately, and stop sending.

@@ -18,7 +18,7 @@ use crate::api::Api;
 use crate::api::extract::{Query, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{
-    Code, Problem, QuorumQuery, ReadQuery, Record, WRITER_HEADER, WriteQuery, Written,
+    Code, Problem, QuorumQuery, ReadQuery, Record, WRITER_HEADER, WatchQuery, WriteQuery, Written,
 };
 use crate::{Key, Pair, Stored};
 
@@ -45,7 +45,9 @@ pub(super) async fn get(
     Query(query): Query<ReadQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let found = api.node.get(&key).quorum(quorum(query.quorum)?).await?;
+    let read = api.node.get(&key).quorum(quorum(query.quorum)?);
+    let found = read.allow_stale(query.allow_stale).await;
+    let found = found.map_err(|error| api.read_problem(chosen_key(&key), error))?;
     let Some(pair) = found else {
         return Err(not_found());
     };
@@ -63,10 +65,12 @@ pub(super) async fn get(
 pub(super) async fn watch(
     State(api): State<Api>,
     KeyPath(key): KeyPath,
+    Query(query): Query<WatchQuery>,
     connection: Connection,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let changes = api.node.watch(&key)?.after(last_event_id(&headers)?);
+    let changes = changes.allow_stale(query.allow_stale);
     let key = chosen_key(&key);
     let updates =
         changes.map_ok(move |change| change_event(key, change, |pair| pair_record(key, &pair)));

@@ -106,7 +106,11 @@ async fn resolve(node: &AppNode, text: &str) -> Result<(Key, LookupTarget), Prob
         let owner = owner.map(|owner| node.members().resolve(&owner.parse().ok()?).ok());
         match owner {
             Some(Some(owner)) => return Ok((name.key(owner), LookupTarget::Name)),
-            None if matches!(node.signed().get_by_key(own).await, Ok(Some(_))) => {
+            None if matches!(
+                node.signed().get_by_key(own).allow_stale(true).await,
+                Ok(Some(_))
+            ) =>
+            {
                 return Ok((own, LookupTarget::Name));
             }
             _ => {}

@@ -6,7 +6,7 @@ use crate::api::types::{Problem, QuorumQuery, WriteQuery};
 use crate::api::{Api, extract};
 use crate::operations::PutMany;
 use crate::operations::kind::{HasLease, HasTtl};
-use crate::{DEFAULT_TTL, NetworkKind, Put, Stored};
+use crate::{DEFAULT_TTL, Put, Stored};
 
 /// The largest k of any network.
 const MAX_QUORUM: usize = 32;
@@ -19,7 +19,7 @@ pub(super) fn quorum(given: Option<u8>) -> Result<Option<usize>, Problem> {
 /// The checked parameters of a write, with their defaults.
 #[derive(Clone, Copy)]
 pub(super) struct WriteParameters {
-    /// `None` for a pair that stays until it is replaced.
+    /// `None` for a record that stays until it is replaced.
     pub(super) ttl: Option<Duration>,
     pub(super) republish: bool,
     pub(super) quorum: Option<usize>,
@@ -70,8 +70,26 @@ impl Api {
         &self,
         query: &WriteQuery,
     ) -> Result<WriteParameters, Problem> {
+        self.lasting_options(query, Self::may_write_lasting_pairs)
+            .await
+    }
+
+    /// Prepares the write of a signed record, and returns its options.
+    pub(super) async fn signed_options(
+        &self,
+        query: &WriteQuery,
+    ) -> Result<WriteParameters, Problem> {
+        self.lasting_options(query, Self::is_trusted).await
+    }
+
+    /// The options of a record that needs no TTL if it `may_last`, which is known once the node has joined.
+    async fn lasting_options(
+        &self,
+        query: &WriteQuery,
+        may_last: fn(&Self) -> bool,
+    ) -> Result<WriteParameters, Problem> {
         let mut options = self.write_options(query, self.node.rules().max_ttl).await?;
-        if query.ttl.is_none() && query.republish != Some(false) && self.may_write_lasting_pairs() {
+        if query.ttl.is_none() && query.republish != Some(false) && may_last(self) {
             options.ttl = None;
         }
         Ok(options)
@@ -79,8 +97,11 @@ impl Api {
 
     /// Whether this node or the holders keep a pair without a TTL. The node must have joined.
     pub(super) fn may_write_lasting_pairs(&self) -> bool {
-        !self.shared.options.is_temporary
-            || self.node.diagnostics().network_kind() == NetworkKind::Cluster
+        !self.shared.options.is_temporary || self.is_trusted()
+    }
+
+    fn is_trusted(&self) -> bool {
+        self.node.diagnostics().network_kind().is_trusted()
     }
 
     /// Sends a write that has no choice of TTL.

@@ -18,8 +18,8 @@ use crate::api::extract::Query;
 use crate::api::server::Connection;
 use crate::api::turns::{Pieces, Turn};
 use crate::api::types::{
-    CONFIRMED_HEADER, Code, DroppedTombstones, ListedKey, PrefixQuery, Problem, ProblemLine,
-    SCOPE_HEADER, Timestamp, TombstonesQuery,
+    CONFIRMED_HEADER, Code, DroppedTombstones, ListedKey, NODES_HEADER, PrefixQuery, Problem,
+    ProblemLine, SCOPE_HEADER, Timestamp, TombstonesQuery,
 };
 use crate::pairs::{PairsError, Scope};
 
@@ -68,15 +68,16 @@ pub(super) fn respond(
     scope: Scope,
     lines: impl Stream<Item = Result<Bytes, PairsError>> + Send + 'static,
 ) -> Result<Response, Problem> {
-    let is_confirmed = scope == Scope::Cluster;
-    let scope = match scope {
-        Scope::Cluster => "cluster",
+    let is_confirmed = scope != Scope::Node;
+    let (scope, nodes) = match scope {
+        Scope::Cluster => ("cluster", None),
+        Scope::Reachable { nodes } => ("reachable", Some([(NODES_HEADER, nodes.to_string())])),
         Scope::Node if api.shared.options.is_temporary => {
             return Err(needs_running_node(
-                "outside a cluster, or with --local, a list covers one node, and a temporary node has no pairs",
+                "in an open network, or with --local, a list covers one node, and a temporary node has no pairs",
             ));
         }
-        Scope::Node => "node",
+        Scope::Node => ("node", None),
     };
     let pieces = lines.flat_map(|line| match line {
         Ok(line) => stream::once(ready(Ok(line))).boxed(),
@@ -86,6 +87,7 @@ pub(super) fn respond(
     Ok((
         [(CONTENT_TYPE, "application/x-ndjson")],
         [(SCOPE_HEADER, scope)],
+        nodes,
         [(CONFIRMED_HEADER, is_confirmed.to_string())],
         body,
     )
@@ -139,7 +141,11 @@ pub(super) async fn drop_tombstones(
     Query(query): Query<TombstonesQuery>,
 ) -> Reply<DroppedTombstones> {
     let dropped = api.node.pairs().drop_tombstones(query.older_than.0).await?;
-    let risk = "these values return if a node still republishes them";
+    let risk = if api.node.diagnostics().network_kind().has_roster() {
+        "these values return if a node still republishes them"
+    } else {
+        "a node that was away for longer than this age can bring the deleted values back"
+    };
     Ok(Json(DroppedTombstones {
         replicas: dropped.replicas,
         nodes: dropped.nodes,

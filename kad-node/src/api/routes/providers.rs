@@ -42,7 +42,9 @@ pub(super) async fn list(
     let (key, _) = parse(&topic);
     let limit = extract::limit(query.limit)?;
     let read = api.node.providers().get(key).limit(limit);
-    let providers = read.quorum(quorum(query.quorum)?).await?;
+    let read = read.quorum(quorum(query.quorum)?);
+    let providers = read.allow_stale(query.allow_stale).await;
+    let providers = providers.map_err(|error| api.read_problem(key, error))?;
     Ok(Json(describe(&api.node, key, providers)))
 }
 
@@ -55,6 +57,7 @@ pub(super) async fn watch(
     let (key, _) = parse(&topic);
     let limit = extract::limit(query.limit)?;
     let lists = api.node.providers().watch(key).limit(limit);
+    let lists = lists.allow_stale(query.allow_stale);
 
     let node = api.node.clone();
     let mut is_failing = false;
@@ -106,7 +109,7 @@ pub(super) async fn remove(
     Ok(Json(api.written(&stored, api.signer().node_id())))
 }
 
-fn describe(node: &AppNode, key: Key, providers: Listing<crate::Provider>) -> Providers {
+pub(super) fn describe(node: &AppNode, key: Key, providers: Listing<crate::Provider>) -> Providers {
     let complete = providers.is_complete;
     let confirmed = providers.is_confirmed;
     let providers = providers.into_iter().map(|provider| Provider {

@@ -23,12 +23,12 @@ use crate::api::extract::{Query, RecordPath, Target, header, parse, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{
     CONFIRMED_HEADER, Code, EXPIRES_HEADER, KEY_HEADER, Problem, QuorumQuery, ReadQuery, Record,
-    Timestamp, Value, WriteQuery, Written,
+    Timestamp, Value, WatchQuery, WriteQuery, Written,
 };
 use crate::files::Name;
 use crate::files::pins::{PinError, Version};
 use crate::members::NameOrId;
-use crate::{Change, NodeError};
+use crate::{Change, NodeError, SignedValue};
 
 pub(super) async fn get(
     State(api): State<Api>,
@@ -38,7 +38,9 @@ pub(super) async fn get(
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
     let read = api.node.signed().get_by_key(key);
-    let record = match read.quorum(quorum(query.quorum)?).await? {
+    let read = read.quorum(quorum(query.quorum)?);
+    let found = read.allow_stale(query.allow_stale).await;
+    let record = match found.map_err(|error| api.read_problem(key, error))? {
         Some(Change::Written(record)) => record,
         Some(Change::Deleted { version }) => {
             let problem = Problem::new(
@@ -89,18 +91,16 @@ pub(super) fn respond_with_value(
 pub(super) async fn watch(
     State(api): State<Api>,
     RecordPath(target): RecordPath<Target>,
+    Query(query): Query<WatchQuery>,
     connection: Connection,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let key = key_of(&api, &target);
     let after = last_event_id(&headers)?;
     let changes = api.node.signed().watch_by_key(key).after(after);
-    let changes = changes.map_ok(move |change| {
-        change_event(key, change, |record| Record {
-            confirmed: record.is_confirmed,
-            ..Record::written(key, record.version, &record.value, Some(record.expires))
-        })
-    });
+    let changes = changes
+        .allow_stale(query.allow_stale)
+        .map_ok(move |change| change_event(key, change, |record| signed_record(key, &record)));
     let updates = match &target {
         Target::Name(name) if api.node.is_member() => {
             let versions = versions(&api, name, key, after)?;
@@ -109,6 +109,13 @@ pub(super) async fn watch(
         _ => changes.boxed(),
     };
     events::respond(&api, connection, updates)
+}
+
+pub(super) fn signed_record(key: Key, record: &SignedValue) -> Record {
+    Record {
+        confirmed: record.is_confirmed,
+        ..Record::written(key, record.version, &record.value, Some(record.expires))
+    }
 }
 
 /// The version after which a watch begins.
@@ -231,7 +238,7 @@ async fn write(
         ));
     }
 
-    let put = api.write_options(query, node.rules().max_ttl).await?;
+    let put = api.signed_options(query).await?;
     let salt = name.salt().as_bytes();
     let stored = match value {
         Some(value) => {

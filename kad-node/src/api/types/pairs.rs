@@ -4,8 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Problem, Timestamp, Ttl};
 
-/// The header of a list or an export that says what it covers: `cluster` or `node`.
+/// The header of a list or an export that says what it covers: `cluster`, `reachable` or `node`.
 pub(crate) const SCOPE_HEADER: &str = "kad-scope";
+
+/// The header with the number of storing nodes that the scope `reachable` covers.
+pub(crate) const NODES_HEADER: &str = "kad-nodes";
 
 /// The parameters of a list or an export.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -14,7 +17,7 @@ pub(crate) const SCOPE_HEADER: &str = "kad-scope";
 pub(crate) struct PrefixQuery {
     /// Only keys that begin with this text. Default: all keys.
     pub(crate) prefix: String,
-    /// Reads only the store of this node, also in a cluster. It needs no peer, and is unconfirmed.
+    /// Reads only the store of this node, in any network. It needs no peer, and is unconfirmed.
     pub(crate) local: bool,
 }
 
@@ -38,6 +41,16 @@ pub(crate) struct ListedKey {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ProblemLine {
     pub(crate) problem: Problem,
+}
+
+/// The parameters of an import.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ImportQuery {
+    /// Stores each pair without a TTL, also if it has expired. In an export of release 0.6, `expires` may
+    /// be the end of a lease.
+    pub(crate) ignore_expires: bool,
 }
 
 /// The result of an import.
@@ -97,7 +110,7 @@ pub(crate) struct TombstonesQuery {
 pub(crate) struct DroppedTombstones {
     /// Their replicas on all nodes together.
     pub(crate) replicas: u64,
-    /// The storing nodes of the cluster.
+    /// The storing nodes that were asked.
     pub(crate) nodes: usize,
     /// The risk; null if nothing was dropped.
     pub(crate) warning: Option<String>,

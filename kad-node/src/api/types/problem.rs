@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Stale;
+
 /// An error, as `application/problem+json` (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -25,6 +27,9 @@ pub struct Problem {
     /// so that readers may still get it. Otherwise the failed write of such a record has changed nothing.
     #[serde(default)]
     pub may_spread: bool,
+    /// What a read has found without its quorum; `allow_stale` makes the read return it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stale: Option<Box<Stale>>,
 }
 
 /// The stable kinds of error.

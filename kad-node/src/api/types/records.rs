@@ -10,8 +10,8 @@ use super::{Replicas, Timestamp, Ttl};
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct WriteQuery {
-    /// Makes it expire after this time. Default: a pair is permanent in a cluster; otherwise the
-    /// node republishes it until it is removed.
+    /// Makes it expire after this time. Default: a pair or a signed record is permanent among trusted
+    /// nodes; otherwise the node republishes it until it is removed.
     pub(crate) ttl: Option<Ttl>,
     /// Whether the node republishes it; `ttl` then is the time for which it outlasts the node.
     /// Default: only without `ttl`. If it is false, the default of `ttl` is 24 h.
@@ -56,6 +56,29 @@ pub(crate) struct ReadQuery {
     /// The answers that confirm the read, 1 to 32. Default: enough to overlap with a write.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
     pub(crate) quorum: Option<u8>,
+    /// Whether a read without its quorum returns what it has found, which may be outdated. Default
+    /// false: the read fails.
+    pub(crate) allow_stale: bool,
+}
+
+/// The parameters for watching a key-value pair or a signed record.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct WatchQuery {
+    /// Whether the watch also reports values while its reads lack their quorum. Default false.
+    pub(crate) allow_stale: bool,
+}
+
+/// What a read has found without its quorum.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(untagged)]
+pub(crate) enum Stale {
+    /// A key-value pair or a signed record.
+    Record(Record),
+    /// The providers of a key or a topic.
+    Providers(Providers),
 }
 
 /// A key-value pair, a record, an announcement or a deletion that has its replicas.
@@ -72,12 +95,12 @@ pub(crate) struct Written {
     pub(crate) version: u64,
     /// The version that a signed record or a deleted pair had before; null if it had no value.
     pub(crate) previous: Option<u64>,
-    /// Whether a concurrent write of the pair has replaced this version already.
+    /// Whether a concurrent write has replaced this value already.
     pub(crate) superseded: bool,
     /// Its replicas.
     #[serde(flatten)]
     pub(crate) replicas: Replicas,
-    /// Whether the holders keep the pair or its deletion for good, as in a cluster.
+    /// Whether the holders keep the record or its deletion for good, as trusted nodes do.
     pub(crate) permanent: bool,
     /// Whether the node republishes it until it is removed.
     pub(crate) republished: bool,
@@ -99,7 +122,7 @@ pub(crate) struct Record {
     pub(crate) deleted: bool,
     /// Whether this version has expired.
     pub(crate) expired: bool,
-    /// Whether a read quorum has answered. If not, a newer version may exist.
+    /// Whether a read quorum has answered. Only a stale value lacks that: a newer version may exist.
     pub(crate) confirmed: bool,
     /// The id of the node that has written the value of a pair.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -107,7 +130,7 @@ pub(crate) struct Record {
     /// The value; empty for a deletion and an expiry.
     #[serde(flatten)]
     pub(crate) value: Value,
-    /// When it expires without a republication; null for a permanent pair, a deletion, an expiry,
+    /// When it expires without a republication; null for a permanent record, a deletion, an expiry,
     /// and a name in a network of members.
     pub(crate) expires: Option<Timestamp>,
 }
@@ -151,6 +174,9 @@ pub(crate) struct ProvidersQuery {
     /// The answers that confirm the read, 1 to 32. Default: enough to overlap with a write.
     #[cfg_attr(test, param(minimum = 1, maximum = 32))]
     pub(crate) quorum: Option<u8>,
+    /// Whether a read without its quorum returns what it has found, which may be outdated. Default
+    /// false: the read fails.
+    pub(crate) allow_stale: bool,
 }
 
 /// The parameters for watching providers.
@@ -161,6 +187,8 @@ pub(crate) struct WatchProvidersQuery {
     /// The most providers, 1 to 1000; of more providers, a random but stable choice. Default 100.
     #[cfg_attr(test, param(minimum = 1, maximum = 1000))]
     pub(crate) limit: Option<u16>,
+    /// Whether the watch also reports values while its reads lack their quorum. Default false.
+    pub(crate) allow_stale: bool,
 }
 
 /// The providers of a key or a topic.

@@ -286,6 +286,7 @@ mod tests {
         replicas.replicas = 1;
         replicas.replication_factor = 3;
         let few = Failure::from(NodeError::QuorumNotMet {
+            stale: None,
             shortfall: replicas.check(None).unwrap_err(),
             replicas: Some(Box::new(replicas)),
         });

@@ -251,9 +251,9 @@ async fn lookups_succeed_despite_malicious_nodes() {
             .await
             .unwrap();
         assert_eq!(found.expect(name).bytes, TRUTH, "{name}");
-        let found = soon(node.signed().get(key(OWNER).node_id(), SALT))
-            .await
-            .unwrap();
+        // The liars are a majority, so they can withhold the quorum.
+        let get = node.signed().get(key(OWNER).node_id(), SALT);
+        let found = soon(get.allow_stale(true)).await.unwrap();
         assert_eq!(found.expect(name).value, TRUTH, "{name}");
         soon(node.shutdown()).await.unwrap();
     }

@@ -249,7 +249,7 @@ async fn oversized_and_malformed_records_are_refused_with_a_reason_and_counted()
 
 #[tokio::test]
 async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
-    let daemon = Daemon::start::<&str>(&[]);
+    let daemon = Daemon::start(&["--network-kind=open"]);
     let attacker = member(1);
     let to = target(&daemon);
     let owner = key(41);

@@ -75,7 +75,6 @@ impl Write {
 pub(crate) enum Read {
     Absent,
     Confirmed(Bytes),
-    Unconfirmed(Bytes),
 }
 
 impl Read {
@@ -87,12 +86,12 @@ impl Read {
         match found {
             None => Self::Absent,
             Some((value, true)) => Self::Confirmed(value),
-            Some((value, false)) => Self::Unconfirmed(value),
+            Some((value, false)) => panic!("{value:?} is returned without a quorum"),
         }
     }
 
     fn of_list<T>(list: &Listing<T>, value: fn(&T) -> Bytes) -> Self {
-        assert!(list.is_confirmed || !list.is_complete && !list.is_empty());
+        assert!(list.is_confirmed);
         Self::of(list.first().map(|item| (value(item), list.is_confirmed)))
     }
 }

@@ -269,6 +269,7 @@ fn false_alarms(world: &mut World, reads: usize) -> f64 {
                 kind,
                 read,
                 quorum: None,
+                allow_stale: true,
             },
             (),
         )
@@ -409,6 +410,7 @@ fn read(world: &mut World, records: &[Record], defence: Defence, round: &mut Rou
                 kind,
                 read,
                 quorum: None,
+                allow_stale: true,
             },
             (),
         )

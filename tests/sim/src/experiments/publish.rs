@@ -230,6 +230,7 @@ fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
                     kind,
                     read,
                     quorum: None,
+                    allow_stale: true,
                 },
                 (),
             )

@@ -175,6 +175,7 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
                     kind,
                     read,
                     quorum: None,
+                    allow_stale: true,
                 },
                 (),
             )

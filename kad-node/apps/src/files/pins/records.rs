@@ -75,7 +75,7 @@ impl Names<'_> {
         // Falling back to a quorum of 1 is safe, because the write that follows has its own quorum
         // and detects a newer version.
         let read = || node.signed().get_by_key(self.record_key(name));
-        let found = match read().await {
+        let found = match read().allow_stale(true).await {
             Err(NodeError::QuorumNotMet { .. }) => read().quorum(1).await,
             found => found,
         };

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use kad_core::limits::Source;
 use kad_core::record::{
-    IMMUTABLE_HEADER_BYTES, KeyValueVersion, MAX_CLOCK_SKEW, RawRecord, ReplicaClass, Slot,
-    sign_again,
+    CLOCK_TOLERANCE, IMMUTABLE_HEADER_BYTES, KeyValueVersion, MAX_CLOCK_SKEW, RawRecord,
+    ReplicaClass, SignedVersion, Slot, sign_again,
 };
 use kad_core::{Keypair, Kind, NetworkKind, NodeId, Record, Rules, UnixTime};
 use kad_store::Entry;
@@ -106,9 +106,15 @@ impl Target {
         }
 
         let was_valid = self.verify(raw).is_some();
-        if self.regains_permanence(raw, entry) {
-            let carried = self.make_permanent(raw, entry, was_valid, now);
-            return carried.map_or(Outcome::Unusable, Outcome::Replace);
+        if self.gains_permanence(raw, entry, now)
+            && let Some(carried) = self.make_permanent(raw, entry, was_valid, now)
+        {
+            return Outcome::Replace(carried);
+        }
+        if self.is_open()
+            && let Some(carried) = self.lease_signed(raw, entry, was_valid, now)
+        {
+            return Outcome::Replace(carried);
         }
 
         let loses_lease = entry.is_leased() && self.is_of_former_key(raw);
@@ -173,8 +179,10 @@ impl Target {
         now: UnixTime,
     ) -> Option<Box<Carried>> {
         let signer = self.key_of_author(raw)?;
-        let issued = self.issued(raw, raw.expiry(), now);
-        let ttl = if raw.is_tombstone() {
+        let issued = self.issued(raw, raw.end(), now);
+        let ttl = if raw.end() == UnixTime::NEVER {
+            Duration::MAX
+        } else if raw.is_tombstone() {
             self.rules.max_ttl
         } else {
             Duration::from_secs(raw.end().secs_since(issued)).min(self.rules.max_ttl)
@@ -251,43 +259,84 @@ impl Target {
         Some(self.replacement(raw, record, entry, was_valid, now))
     }
 
-    /// Whether the record is a permanent pair that has become a lease, and can be permanent here.
-    /// No other lease has the anonymous writer.
-    fn regains_permanence(&self, raw: &RawRecord, entry: Entry) -> bool {
-        self.kind.is_some_and(NetworkKind::is_trusted)
-            && entry.is_leased()
-            && !raw.is_tombstone()
-            && raw.kind() == Kind::KeyValue
-            && raw.author() == Some(self.anonymous.public())
+    /// Whether the record would be permanent if it were written now: it is a tombstone or a lease without
+    /// a TTL, from an open network or from a private network of release 0.6.
+    fn gains_permanence(&self, raw: &RawRecord, entry: Entry, now: UnixTime) -> bool {
+        // The store counts the TTL of a lease from its own write, which follows the signature.
+        let has_no_ttl = |ttl| ttl + CLOCK_TOLERANCE >= self.rules.max_ttl;
+        let lasts = match raw.kind() {
+            Kind::KeyValue | Kind::Signed if raw.is_tombstone() => raw.expiry() > now,
+            Kind::KeyValue if self.is_anonymous(raw) => entry.is_leased(),
+            Kind::KeyValue => entry.lease_ttl.is_some() && self.rules.end_of_ttl(raw).is_none(),
+            Kind::Signed => entry.lease_ttl.is_some_and(has_no_ttl),
+            _ => false,
+        };
+        lasts && raw.expiry() != UnixTime::NEVER && self.kind.is_some_and(NetworkKind::is_trusted)
     }
 
+    /// Signs a record as permanent, under its own version. `None` if only its owner could.
+    ///
+    /// A lease stays until the next republication has taken the record to its holders.
     fn make_permanent(
+        &self,
+        raw: &RawRecord,
+        entry: Entry,
+        was_valid: bool,
+        now: UnixTime,
+    ) -> Option<Box<Carried>> {
+        let signer = match self.key_of_author(raw) {
+            None if raw.kind() == Kind::KeyValue => &self.anonymous,
+            signer => signer?,
+        };
+        let record = sign_again(raw, signer, Duration::MAX, &self.rules, raw.issued()?).ok()?;
+        Some(self.replacement(raw, record, entry, was_valid, now))
+    }
+
+    /// Turns a permanent signed record of this node into a lease, as strangers would not repair it. Its
+    /// version grows, because the permanent replicas would win otherwise.
+    fn lease_signed(
         &self,
         raw: &RawRecord,
         mut entry: Entry,
         was_valid: bool,
         now: UnixTime,
     ) -> Option<Box<Carried>> {
-        let issued = raw.issued()?;
-        let pair = KeyValueVersion {
-            key: raw.name(),
-            version: raw.version(),
-            issued,
-            expiry: UnixTime::NEVER,
-            end: UnixTime::NEVER,
+        if raw.kind() != Kind::Signed || !needs_permanence(raw, entry, now) {
+            return None;
+        }
+
+        let ttl = Duration::from_secs(raw.end().secs_since(raw.issued()?)).min(self.rules.max_ttl);
+        let is_leased = entry.is_leased() || raw.end() == UnixTime::NEVER;
+        let version = SignedVersion {
+            salt: raw.salt(),
+            version: raw.version().saturating_add(1),
+            issued: now,
+            expiry: if is_leased {
+                now + ttl
+            } else {
+                raw.end().min(now + ttl)
+            },
             value: Some(raw.value()),
         };
-        let record = Record::key_value(&self.anonymous, &pair, &self.rules, issued).ok()?;
-        entry.lease_ttl = None;
-        entry.due = UnixTime::default();
-        entry.is_held = true;
+        let record = Record::signed(self.key_of_author(raw)?, &version, &self.rules, now).ok()?;
+        if is_leased {
+            entry.lease_ttl = Some(ttl);
+            entry.source = Source::UNKNOWN;
+        }
         Some(self.replacement(raw, record, entry, was_valid, now))
+    }
+
+    fn is_anonymous(&self, raw: &RawRecord) -> bool {
+        raw.author() == Some(self.anonymous.public())
     }
 
     /// The date for a new signature: the old date, unless the maximum TTL from that date does not
     /// reach `until`.
     fn issued(&self, raw: &RawRecord, until: UnixTime, now: UnixTime) -> UnixTime {
         let issued = raw.issued().unwrap_or(now);
+        if until == UnixTime::NEVER {
+            return issued;
+        }
         issued.max(now.min(until - self.rules.max_ttl))
     }
 
@@ -326,7 +375,7 @@ impl Target {
         author.is_some_and(|author| self.former.contains(&author))
     }
 
-    /// Whether the record is a pair of a cluster that the holders of an open network would refuse.
+    /// Whether the record is a pair of trusted nodes that the holders of an open network would refuse.
     fn is_refused_by_strangers(&self, raw: &RawRecord, entry: Entry, now: UnixTime) -> bool {
         let written = UnixTime::from_micros(raw.version()) - 2 * MAX_CLOCK_SKEW;
         let expires_early = raw.expiry() < written + self.rules.max_ttl;
@@ -334,7 +383,7 @@ impl Target {
     }
 }
 
-/// Whether a pair has a value that its holders have to keep for good. A permanent tombstone needs no
+/// Whether a record has a value that its holders have to keep for good. A permanent tombstone needs no
 /// other holder, and stays permanent in any network.
 fn needs_permanence(raw: &RawRecord, entry: Entry, now: UnixTime) -> bool {
     raw.expiry() == UnixTime::NEVER && (raw.is_live(now) || entry.is_leased())

@@ -22,7 +22,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause after an attempt that has stored a record: enough for a few commits of a peer.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 
-/// The longest pause. Attempts at this interval stay below the rate limit of their key.
+/// The longest pause.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) struct Backpressure {
@@ -66,11 +66,12 @@ impl Backpressure {
 /// Whether this node or a peer has refused a write that it may accept in a moment.
 fn is_busy(node: &Node, error: &NodeError) -> bool {
     match error.reason() {
-        NodeError::RateLimited | NodeError::Query(QueryError::Refused) => true,
+        NodeError::Query(QueryError::Refused) => true,
         NodeError::NotLeased => node.inner.storage.error().is_none(),
         NodeError::QuorumNotMet {
             shortfall,
             replicas,
+            ..
         } => {
             match shortfall.cause.map(|cause| cause.reason) {
                 Some(Reason::Failing) => true,

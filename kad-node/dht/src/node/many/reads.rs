@@ -13,7 +13,7 @@ use tracing::Instrument as _;
 
 use super::{BatchReport, KeyOutcome};
 use crate::NodeError;
-use crate::node::Node;
+use crate::node::{Node, ReadOptions};
 
 /// How the records of one kind are read, and converted into the result `T` of a single read.
 pub(in crate::node) struct ReadKind<T> {
@@ -33,7 +33,7 @@ impl Node {
             read,
             convert,
         }: ReadKind<T>,
-        quorum: Option<usize>,
+        options: ReadOptions,
         mut done: impl FnMut(KeyOutcome<T>) + Send,
     ) -> Result<BatchReport, NodeError> {
         let window = self.inner.config.max_queries.max(1);
@@ -50,7 +50,7 @@ impl Node {
                         return (position, key, Err(error.into()));
                     }
                     let _permit = node.inner.bulk_reads.acquire().await;
-                    (position, key, node.find(key, kind, read, quorum).await)
+                    (position, key, node.find(key, kind, read, options).await)
                 };
                 reads.spawn(reading.in_current_span());
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
+use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use kad_core::driver::MAX_BULK;
 use kad_core::operation::Draft;
@@ -127,6 +128,30 @@ impl<'a> BulkWrite<'a> {
             tokio::task::yield_now().await;
         }
         Ok(())
+    }
+
+    /// Runs the reads that records depend on, and returns their results in order. They wait for busy
+    /// nodes as the writes do.
+    pub(in crate::node) async fn read_first<T, F: Future<Output = Result<T, NodeError>>>(
+        &mut self,
+        count: usize,
+        read: impl Fn(usize) -> F,
+    ) -> Vec<Result<T, NodeError>> {
+        let mut results = BTreeMap::new();
+        let mut due = Vec::from_iter(0..count);
+        while !due.is_empty() {
+            let attempt = join_all(due.iter().map(|&index| read(index))).await;
+            let has_read = attempt.iter().any(Result::is_ok);
+            self.backpressure.on_attempt(has_read);
+            results.extend(due.iter().copied().zip(attempt));
+
+            let should_retry = |error| self.backpressure.should_retry(self.node, error);
+            due.retain(|index| results[index].as_ref().is_err_and(should_retry));
+            if !due.is_empty() {
+                self.backpressure.pause().await;
+            }
+        }
+        results.into_values().collect()
     }
 
     /// Writes the remaining records.

@@ -10,14 +10,15 @@ use futures::future::BoxFuture;
 
 use super::kind::{Announcement, HasReadQuorum};
 use super::lazy::Lazy;
+use crate::node::ReadOptions;
 use crate::{Node, NodeError};
 
 /// The read of one key of the [kind](super::kind) `K`, which returns a `T`. Set its options, and
 /// then await or spawn it. Holders of older versions are repaired.
 ///
 /// # Errors
-/// [`NodeError::QuorumNotMet`] if the read has found nothing, and too few nodes have answered to
-/// confirm that; [`NodeError::Query`] if no node is known or none has answered;
+/// [`NodeError::QuorumNotMet`] if too few nodes have answered, with the [value](NodeError::stale) that
+/// the read has found; [`NodeError::Query`] if no node is known or none has answered;
 /// [`NodeError::Record`] for an
 /// invalid key, or a kind that this node lacks; [`NodeError::Denied`] or [`NodeError::Undecided`]
 /// from the deny list or the validator of this node.
@@ -29,29 +30,27 @@ use crate::{Node, NodeError};
 /// Dropping the future cancels the requests in flight.
 #[must_use = "a read does nothing until it is awaited or spawned"]
 pub struct Get<K, T> {
-    read: Lazy<'static, ReadOptions, BoxFuture<'static, Result<T, NodeError>>>,
+    read: Lazy<'static, GetOptions, BoxFuture<'static, Result<T, NodeError>>>,
     kind: PhantomData<fn() -> K>,
 }
 
 #[derive(Default)]
-pub(super) struct ReadOptions {
-    pub(super) quorum: Option<usize>,
+pub(super) struct GetOptions {
+    pub(super) read: ReadOptions,
     pub(super) limit: Option<usize>,
 }
 
 impl<K, T> Get<K, T> {
     pub(super) fn new<F>(
         node: &Node,
-        read: impl FnOnce(Node, ReadOptions) -> F + Send + 'static,
+        read: impl FnOnce(Node, GetOptions) -> F + Send + 'static,
     ) -> Self
     where
         F: Future<Output = Result<T, NodeError>> + Send + 'static,
     {
         let node = node.clone();
         Self {
-            read: Lazy::new(ReadOptions::default(), |options| {
-                read(node, options).boxed()
-            }),
+            read: Lazy::new(GetOptions::default(), |options| read(node, options).boxed()),
             kind: PhantomData,
         }
     }
@@ -62,7 +61,18 @@ impl<K, T> Get<K, T> {
     where
         K: HasReadQuorum,
     {
-        self.read.arguments().quorum = quorum.into();
+        self.read.arguments().read.quorum = quorum.into();
+        self
+    }
+
+    /// Whether a read without its quorum returns the value that it has found, with `is_confirmed`
+    /// false. A newer version or a deletion may then exist. If it has found no value, it still fails.
+    /// Default false.
+    pub fn allow_stale(mut self, is_allowed: bool) -> Self
+    where
+        K: HasReadQuorum,
+    {
+        self.read.arguments().read.allow_stale = is_allowed;
         self
     }
 }

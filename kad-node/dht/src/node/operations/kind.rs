@@ -2,11 +2,11 @@
 //!
 //! | kind | options of a write, besides `quorum` and `wait_for_all` | options of a read |
 //! |---|---|---|
-//! | [`KeyValue`] | `ttl`, `republish` | `quorum` |
+//! | [`KeyValue`] | `ttl`, `republish` | `quorum`, `allow_stale` |
 //! | [`Immutable`] | `ttl`, `republish` | |
-//! | [`Signed`] | `ttl`, `republish`, `owner`, `version`, `expected` | `quorum` |
-//! | [`Announcement`] | `ttl`, `republish`, `owner`, `payload` | `quorum`, `limit` |
-//! | [`Typed`] | `republish` | `quorum` |
+//! | [`Signed`] | `ttl`, `republish`, `owner`, `version`, `expected` | `quorum`, `allow_stale` |
+//! | [`Announcement`] | `ttl`, `republish`, `owner`, `payload` | `quorum`, `allow_stale`, `limit` |
+//! | [`Typed`] | `republish` | `quorum`, `allow_stale` |
 //! | [`Prebuilt`] | `republish` | |
 //! | [`Deletion`] | `owner`, `version` and `expected`, if the deleted kind has them | |
 //!

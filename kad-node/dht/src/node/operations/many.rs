@@ -17,7 +17,7 @@ use super::kind::{Announcement, HasLease, HasOwner, HasReadQuorum, HasTtl};
 use super::lazy::Lazy;
 use super::to_bytes;
 use crate::node::many::ReadKind;
-use crate::node::{BatchReport, KeyOutcome, PutOptions};
+use crate::node::{BatchReport, KeyOutcome, PutOptions, ReadOptions};
 use crate::{Node, NodeError, Stored};
 
 type Batch<'a> = BoxFuture<'a, Result<BatchReport, NodeError>>;
@@ -31,8 +31,8 @@ type OnOutcome<'a, T> = Box<dyn FnMut(KeyOutcome<T>) + Send + 'a>;
 /// The failure of one record does not stop the write. At most 16,384 records or 32 MiB are taken
 /// from the input at a time.
 ///
-/// If peers are busy, or a key has reached its rate limit, the write waits and sends those records
-/// again. They fail once no record has been stored for 60 s.
+/// If peers are busy, the write waits and sends those records again. They fail once no record has been
+/// stored for 60 s.
 ///
 /// # Errors
 /// The error of the first record that has failed, once all records were tried. With
@@ -179,8 +179,7 @@ impl<K> fmt::Debug for PutMany<'_, K> {
 /// Dropping the future cancels the requests in flight.
 #[must_use = "a read does nothing until it is awaited or spawned"]
 pub struct GetMany<'a, K> {
-    /// The read, whose argument is its quorum.
-    read: Lazy<'a, Option<usize>, Batch<'a>>,
+    read: Lazy<'a, ReadOptions, Batch<'a>>,
     kind: PhantomData<fn() -> K>,
 }
 
@@ -192,9 +191,10 @@ impl<'a, K> GetMany<'a, K> {
         done: impl FnMut(KeyOutcome<T>) + Send + 'a,
     ) -> Self {
         let node = node.clone();
-        let start = |quorum| async move { node.read_many(keys, what, quorum, done).await }.boxed();
+        let start =
+            |options| async move { node.read_many(keys, what, options, done).await }.boxed();
         Self {
-            read: Lazy::new(None, start),
+            read: Lazy::new(ReadOptions::default(), start),
             kind: PhantomData,
         }
     }
@@ -220,7 +220,16 @@ impl<'a, K> GetMany<'a, K> {
     where
         K: HasReadQuorum,
     {
-        *self.read.arguments() = quorum.into();
+        self.read.arguments().quorum = quorum.into();
+        self
+    }
+
+    /// [Allows a stale value](super::Get::allow_stale) for each key.
+    pub fn allow_stale(mut self, is_allowed: bool) -> Self
+    where
+        K: HasReadQuorum,
+    {
+        self.read.arguments().allow_stale = is_allowed;
         self
     }
 }

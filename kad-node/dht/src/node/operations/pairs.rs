@@ -38,20 +38,20 @@ impl Node {
     /// which only their owner can change, a [`Validator`](crate::Validator) with a list of writers,
     /// or a [`RecordType`](crate::RecordType).
     ///
-    /// Without a [`ttl`](Put::ttl), the pair is permanent in a [cluster](crate::NetworkKind::Cluster):
-    /// its holders keep it, whatever becomes of this node. Elsewhere it is a lease: this node
-    /// republishes the value until it sees a newer version, and the value outlasts the node by 2 to
-    /// 7 days. A writer that was off for longer may not see a newer version any more, and then
-    /// revives its value. [`Stored::retention`](crate::Stored::retention) says which case applies.
+    /// Without a [`ttl`](Put::ttl), the pair is permanent among
+    /// [trusted](crate::NetworkKind::is_trusted) nodes: its holders keep it, whatever becomes of this
+    /// node. In an open network it is a lease: this node republishes the value until it sees a newer
+    /// version, and the value outlasts the node by 2 to 7 days.
+    /// [`Stored::retention`](crate::Stored::retention) says which case applies.
     ///
     /// # Versions
     /// The version of a write is the writer's clock in microseconds, or one more than the newest
-    /// version if that is greater. Holders refuse a version that is more than ten minutes ahead of
-    /// their clock. So ten minutes after a hostile writer has stopped, the next write wins.
+    /// version if that is greater. Unless a pair is permanent, holders refuse a version that is more than
+    /// ten minutes ahead of their clock. So ten minutes after a hostile writer has stopped, the next write wins.
     ///
     /// A put does not read first. If holders have a greater version, the put reads that version and
     /// writes again, so it wins against each earlier write that has got its quorum. If this node's
-    /// clock is more than ten minutes off, the put fails with
+    /// clock is more than ten minutes off, the put of a pair that is not permanent fails with
     /// [`QueryError::WrongClock`](crate::QueryError::WrongClock).
     ///
     /// If a concurrent write has won, this write succeeds as the earlier of the two, with
@@ -75,7 +75,7 @@ impl Node {
     pub fn get(&self, key: impl AsRef<[u8]>) -> Get<KeyValue, Option<Pair>> {
         let key = to_bytes(key);
         Get::new(self, async move |node, options| {
-            node.read_pair(&key, options.quorum).await
+            node.read_pair(&key, options.read).await
         })
     }
 
@@ -159,7 +159,7 @@ impl Node {
         let key = self.checked_key(Kind::KeyValue, key.as_ref())?;
         let slot = Slot::new(key, Kind::KeyValue);
         Ok(Watch::new(self, move |node, options| {
-            node.watch_slot(slot, options.after, Pair::new)
+            node.watch_slot(slot, options, Pair::new)
         }))
     }
 }

@@ -44,7 +44,7 @@ impl Providers<'_> {
     pub fn get(self, key: Key) -> Get<Announcement, Listing<Provider>> {
         Get::new(self.node, async move |node, options| {
             let limit = options.limit.unwrap_or(usize::MAX);
-            let mut providers = node.read_providers(key, limit, options.quorum).await?;
+            let mut providers = node.read_providers(key, limit, options.read).await?;
 
             // Holders answer in pages, so the read may have found more providers.
             providers.is_complete &= providers.len() <= limit;
@@ -60,7 +60,7 @@ impl Providers<'_> {
     /// changes may arrive up to a minute late.
     pub fn watch(self, key: Key) -> Watch<Listing<Provider>> {
         Watch::new(self.node, move |node, options| {
-            node.watch_providers(key, options.limit.unwrap_or(usize::MAX))
+            node.watch_providers(key, options)
         })
     }
 

@@ -22,6 +22,11 @@ use crate::{Node, NodeError, Stored};
 /// A future that writes or deletes one record of the [kind](super::kind) `K`. Set its options, then
 /// await or spawn it.
 ///
+/// The writes of one record through one node run one at a time. An open network takes 1 write/s per
+/// key, after a burst of 14, so a faster write waits for up to 60 s. Of the waiting writes that differ
+/// only in their values, the last is sent, and the others get its result with
+/// [`Stored::is_superseded`].
+///
 /// # Errors
 /// [`NodeError::Unconfirmed`] if the write failed after the record was sent, because too few nodes
 /// stored it or a concurrent version was found. The write may still take effect. An immutable value
@@ -93,9 +98,10 @@ impl<K> Put<K> {
 
     /// Sets the time after which the record expires: at most the maximum TTL of the network, 7 days
     /// by default. Without a TTL, a key-value pair [stays](crate::Retention) until it is
-    /// replaced, and any other record lasts for [24 hours](crate::DEFAULT_TTL).
+    /// replaced, and so does a signed record among trusted nodes. Any other record lasts for
+    /// [24 hours](crate::DEFAULT_TTL).
     ///
-    /// A signed record never expires before the version that it replaces, because holders that
+    /// A signed record never ends before the TTL of the version that it replaces, because holders that
     /// missed the write would otherwise bring the old version back. To remove a record sooner,
     /// delete it.
     pub fn ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self

@@ -50,7 +50,7 @@ impl SignedRecords<'_> {
         let key = signed_key(owner, salt.as_ref());
         Get::new(self.node, async move |node, options| {
             node.check_publisher(owner)?;
-            let newest = node.read_signed(key, options.quorum).await?;
+            let newest = node.read_signed(key, options.read).await?;
             Ok(newest.version(node.now()))
         })
     }
@@ -70,7 +70,7 @@ impl SignedRecords<'_> {
     /// change, and so also the version of a deletion.
     pub fn get_by_key(self, key: Key) -> Get<Signed, Option<Change<SignedValue>>> {
         Get::new(self.node, async move |node, options| {
-            let newest = node.read_signed(key, options.quorum).await?;
+            let newest = node.read_signed(key, options.read).await?;
             Ok(Change::of(&newest, node.now()))
         })
     }
@@ -79,7 +79,7 @@ impl SignedRecords<'_> {
     pub fn watch_by_key(self, key: Key) -> Watch<Change<SignedValue>> {
         let slot = Slot::new(key, Kind::Signed);
         Watch::new(self.node, move |node, options| {
-            node.watch_slot(slot, options.after, identity)
+            node.watch_slot(slot, options, identity)
         })
     }
 

@@ -88,7 +88,7 @@ impl Records<'_> {
         let kind = self.kind();
         let key = self.node.checked_key(kind, key.as_ref());
         Get::new(self.node, async move |node, options| {
-            node.read_entries(key?, kind, options.quorum).await
+            node.read_entries(key?, kind, options.read).await
         })
     }
 
@@ -100,8 +100,8 @@ impl Records<'_> {
     pub fn watch(self, key: impl AsRef<[u8]>) -> Result<Watch<Listing<Entry>>, NodeError> {
         let kind = self.kind();
         let key = self.node.checked_key(kind, key.as_ref())?;
-        Ok(Watch::new(self.node, move |node, _| {
-            node.watch_entries(key, kind)
+        Ok(Watch::new(self.node, move |node, options| {
+            node.watch_entries(key, kind, options)
         }))
     }
 

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use futures::stream::{BoxStream, Stream, StreamExt as _};
 
 use super::lazy::Lazy;
+use crate::node::watch::WatchOptions;
 use crate::{Change, Listing, Node, NodeError, Provider};
 
 type Updates<T> = BoxStream<'static, Result<T, NodeError>>;
@@ -44,12 +45,6 @@ type Updates<T> = BoxStream<'static, Result<T, NodeError>>;
 #[must_use = "a watch does nothing until it is polled"]
 pub struct Watch<T>(Lazy<'static, WatchOptions, Updates<T>>);
 
-#[derive(Default)]
-pub(super) struct WatchOptions {
-    pub(super) after: u64,
-    pub(super) limit: Option<usize>,
-}
-
 impl<T> Watch<T> {
     pub(super) fn new(
         node: &Node,
@@ -58,6 +53,13 @@ impl<T> Watch<T> {
         let node = node.clone();
         let start = move |options| watch(&node, options);
         Self(Lazy::new(WatchOptions::default(), start))
+    }
+
+    /// Whether the watch also reports values while its reads lack their quorum, with `is_confirmed`
+    /// false. It reports the errors of those reads in any case. Default false.
+    pub fn allow_stale(mut self, is_allowed: bool) -> Self {
+        self.0.arguments().allow_stale = is_allowed;
+        self
     }
 
     /// The next item; `None` once the node has stopped. If the future is dropped, the next call

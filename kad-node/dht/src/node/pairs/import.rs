@@ -1,19 +1,22 @@
 //! Reads the lines of an export, and passes their pairs to a bulk write.
 
-use std::io;
+use std::{io, mem};
 
-use kad_core::UnixTime;
 use kad_core::record::chosen_key;
+use kad_core::{Kind, Read, Record, UnixTime};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 
 use super::Pairs;
 use super::line::{self, Line, MAX_LINE_BYTES};
 use crate::node::many::BulkWrite;
-use crate::node::{KeyOutcome, PutOptions};
+use crate::node::{KeyOutcome, PutOptions, ReadOptions};
 use crate::{NodeError, Retention, Stored};
 
 /// An import reads no further line once this many lines have failed, and lists no more than these.
 pub const MAX_FAILED_LINES: usize = 1000;
+
+/// The lines whose keys are read together, if they have a TTL; at most 8 MiB.
+const MAX_PENDING_LINES: usize = 128;
 
 /// The seconds for which a comparison with the clocks of peers is reused. They are counted on the
 /// wall clock, so a clock that jumps ahead is compared again.
@@ -113,12 +116,23 @@ impl Imported {
 }
 
 impl Pairs<'_> {
+    /// Makes an [`import`](Self::import) store each pair without a TTL, also if it has expired. An export
+    /// of release 0.6 needs that, as its field `expires` may be the end of a lease. Default false.
+    #[must_use]
+    pub const fn ignore_expires(self, ignores_expires: bool) -> Self {
+        Self {
+            ignores_expires,
+            ..self
+        }
+    }
+
     /// Reads the JSON Lines of an [`export`](Self::export), and stores each pair as a new version of
-    /// this node, with its remaining TTL. Other keys keep their values.
+    /// this node, with its remaining TTL. If its key has a value without a TTL, the pair gets no TTL
+    /// either. Other keys keep their values.
     ///
     /// The input is UTF-8. Byte order marks, blank lines and expired pairs are skipped. The other
     /// lines are written as by [`put_many`](crate::Node::put_many): the last line of a key wins,
-    /// the import waits for busy peers, and at most 16,384 lines or 32 MiB are in memory.
+    /// the import waits for busy peers, and about 16,384 lines or 32 MiB are in memory.
     ///
     /// # Errors
     /// [`ImportError::Incomplete`] unless every unexpired line was stored, and
@@ -136,6 +150,7 @@ impl Pairs<'_> {
         };
         let mut clock = ClockCheck::default();
         let mut report = Imported::default();
+        let mut pending = Vec::new();
         let mut has_pair = false;
 
         while let Some(text) = lines.next().await? {
@@ -146,11 +161,7 @@ impl Pairs<'_> {
             report.lines += 1;
             let number = report.lines;
 
-            let Line {
-                key,
-                value,
-                expires,
-            } = match line::decode(text) {
+            let mut line = match line::decode(text) {
                 Ok(Some(line)) => line,
                 Ok(None) => continue,
                 Err(reason) => {
@@ -164,7 +175,8 @@ impl Pairs<'_> {
             };
             has_pair = true;
 
-            if expires.is_some_and(|expires| expires <= node.now()) {
+            line.expires = line.expires.filter(|_| !self.ignores_expires);
+            if line.expires.is_some_and(|expires| expires <= node.now()) {
                 // A pair only seems expired if the local clock is ahead.
                 match clock.check(self).await {
                     Ok(()) => report.expired += 1,
@@ -173,14 +185,60 @@ impl Pairs<'_> {
                 continue;
             }
 
-            let hash = chosen_key(&key.0);
-            let draft = node.pair_draft(key.0, value.0);
+            pending.push((number, line));
+            if pending.len() == MAX_PENDING_LINES {
+                self.write_lines(mem::take(&mut pending), &mut write, &mut report)
+                    .await?;
+            }
+        }
+
+        self.write_lines(pending, &mut write, &mut report).await?;
+        write.finish(&mut |one| report.count(one)).await?;
+        report.into_result()
+    }
+
+    /// Passes numbered lines to a bulk write, in their order.
+    async fn write_lines(
+        self,
+        lines: Vec<(u64, Line)>,
+        write: &mut BulkWrite<'_>,
+        report: &mut Imported,
+    ) -> Result<(), NodeError> {
+        let expiring = lines.iter().filter(|(_, line)| line.expires.is_some());
+        let keys = Vec::from_iter(expiring.map(|(_, line)| &line.key.0));
+        let reading = write.read_first(keys.len(), |index| self.has_no_ttl(keys[index]));
+        let mut reads = reading.await.into_iter();
+
+        for (number, line) in lines {
+            // An import must not give a TTL to a pair that has none.
+            let expires = match line.expires.and_then(|_| reads.next()) {
+                None | Some(Ok(true)) => None,
+                Some(Ok(false)) => line.expires,
+                Some(Err(error)) => {
+                    report.fail(number, LineError::Put(error));
+                    continue;
+                }
+            };
+
+            let hash = chosen_key(&line.key.0);
+            let draft = self.node.pair_draft(line.key.0, line.value.0);
             let done = &mut |one| report.count(one);
             write.push(number, hash, draft, expires, done).await?;
         }
+        Ok(())
+    }
 
-        write.finish(&mut |one| report.count(one)).await?;
-        report.into_result()
+    /// Whether a key has a value without a TTL.
+    async fn has_no_ttl(self, key: &[u8]) -> Result<bool, NodeError> {
+        let node = self.node;
+        let key = node.checked_key(Kind::KeyValue, key)?;
+        let _permit = node.inner.bulk_reads.acquire().await;
+        let reading = node.find(key, Kind::KeyValue, Read::Quorum, ReadOptions::default());
+        let (found, _) = reading.await?;
+
+        let has_no_ttl =
+            |pair: &Record| pair.is_live(node.now()) && node.rules().end_of_ttl(pair).is_none();
+        Ok(found.records.iter().any(has_no_ttl))
     }
 }
 

@@ -7,21 +7,24 @@ use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::cluster::scan::{KeyScan, Page, Visit};
 use kad_core::outcome::QueryStats;
 use kad_core::quorum::Reason;
-use kad_core::record::{CLOCK_TOLERANCE, Slot, reissue};
-use kad_core::{Key, Kind, QueryError, Read, UnixTime};
+use kad_core::record::{Slot, reissue};
+use kad_core::{Key, Kind, QueryError, Read};
 use kad_store::StoreError;
 
 use super::machines::Caller;
 use super::{ListedPair, PairsError};
 use crate::engine::pairs::PairsServer;
+use crate::node::ReadOptions;
 use crate::node::signed::NewestVersion;
 use crate::{Node, NodeError, Pair};
 
 type Items = BoxStream<'static, Result<ListedPair, PairsError>>;
 
-pub(super) async fn of_cluster(node: Node, prefix: Bytes) -> Result<Items, PairsError> {
+/// The pairs of a trusted network, and the number of its storing nodes.
+pub(super) async fn of_network(node: Node, prefix: Bytes) -> Result<(Items, usize), PairsError> {
     let (caller, machines) = Caller::find(node).await?;
     machines.check_coverage()?;
+    let nodes = machines.count();
 
     let visit = Visit::List {
         prefix: prefix.clone(),
@@ -44,9 +47,8 @@ pub(super) async fn of_cluster(node: Node, prefix: Bytes) -> Result<Items, Pairs
 
     // A holder cannot check the prefix of a damaged replica.
     let matches = move |listed: &ListedPair| std::future::ready(listed.key.starts_with(&prefix));
-    Ok(report_damage_last(
-        batches.try_flatten().try_filter(matches).boxed(),
-    ))
+    let items = batches.try_flatten().try_filter(matches).boxed();
+    Ok((report_damage_last(items), nodes))
 }
 
 /// Ends a list at its first error, but goes on after damaged pairs, so that all readable pairs can be
@@ -78,11 +80,15 @@ fn is_damage(error: &NodeError) -> bool {
 
 async fn read_confirmed(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeError> {
     let _permit = node.inner.bulk_reads.acquire().await;
-    let mut found = node.find(key, Kind::KeyValue, Read::Quorum, None).await;
+    let mut found = node
+        .find(key, Kind::KeyValue, Read::Quorum, ReadOptions::default())
+        .await;
 
     // A node has just listed the key. If a quorum knows nothing of it, only a minority holds it.
     if matches!(&found, Ok((found, _)) if found.records.is_empty()) {
-        found = node.find(key, Kind::KeyValue, Read::All, None).await;
+        found = node
+            .find(key, Kind::KeyValue, Read::All, ReadOptions::default())
+            .await;
     }
 
     let (found, stats) = match found {
@@ -90,10 +96,7 @@ async fn read_confirmed(node: &Node, key: Key) -> Result<Option<ListedPair>, Nod
         Err(NodeError::Denied(_)) => return Ok(None),
         found => found?,
     };
-    if let Some(shortfall) = found.shortfall {
-        return Err(QueryError::QuorumNotMet(shortfall).into());
-    }
-    Ok(listed(&NewestVersion::new(found, stats), node.now()))
+    Ok(listed(node, &NewestVersion::new(found, stats)))
 }
 
 pub(super) fn of_node(node: Node, prefix: Bytes) -> Items {
@@ -132,7 +135,6 @@ async fn read_local(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeErr
 
     // A lease ends while its node is off or has no peers, and is then signed again.
     let rules = node.rules();
-    let lease_ttl = stored.lease_ttl;
     let mut record = stored.verify(rules, now)?;
     if !record.is_live(now) {
         record = reissue(&record, &node.inner.signers, rules, now).unwrap_or(record);
@@ -144,19 +146,14 @@ async fn read_local(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeErr
         stats: QueryStats::default(),
         is_confirmed: false,
     };
-    // The store counts the TTL of a lease from its own write, which follows the signature.
-    let has_no_ttl = lease_ttl.is_some_and(|ttl| ttl + CLOCK_TOLERANCE >= rules.max_ttl);
-    Ok(listed(&newest, now).map(|listed| ListedPair {
-        expires: listed.expires.filter(|_| !has_no_ttl),
-        ..listed
-    }))
+    Ok(listed(node, &newest))
 }
 
-fn listed(newest: &NewestVersion, now: UnixTime) -> Option<ListedPair> {
+fn listed(node: &Node, newest: &NewestVersion) -> Option<ListedPair> {
     let record = newest.record.as_ref()?;
     Some(ListedPair {
         key: record.as_bytes().slice_ref(record.name()),
-        pair: Pair::new(newest.version(now)?),
-        expires: Some(record.end()).filter(|&end| end != UnixTime::NEVER),
+        pair: Pair::new(newest.version(node.now())?),
+        expires: node.rules().end_of_ttl(record),
     })
 }

@@ -1,4 +1,4 @@
-//! Sends the requests of a [scan](kad_core::cluster::scan) to the machines of a cluster.
+//! Sends the requests of a [scan](kad_core::cluster::scan) to the machines of a trusted network.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use kad_net::quic::NodeAddress;
 
 use super::PairsError;
 use crate::engine::pairs;
+use crate::node::Roster;
 use crate::{CallError, Node, NodeError};
 
 /// The nodes that are asked concurrently.
@@ -22,20 +23,21 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// Finds the machines that store pairs.
+    /// Finds the machines that store pairs: those of the roster, or else those that a crawl reaches.
     pub(super) async fn find(node: Node) -> Result<(Self, Machines<NodeAddress>), PairsError> {
-        let roster = node.refresh_roster().await?;
-        let roster = roster.filter(|roster| roster.deployment.is_some());
-        let roster = roster.ok_or_else(|| NodeError::from(QueryError::NoRoster))?;
+        let roster = if node.network_kind().has_roster() {
+            let roster = node.refresh_roster().await?;
+            let roster = roster.filter(|roster| roster.deployment.is_some());
+            Some(roster.ok_or_else(|| NodeError::from(QueryError::NoRoster))?)
+        } else {
+            None
+        };
 
-        let mut contacts = BTreeMap::new();
-        for machine in roster.machines.iter().filter(|it| it.is_answering) {
-            if machine.id == node.id() {
-                contacts.insert(machine.id, node.local().clone());
-            } else if let Some(address) = &machine.address {
-                contacts.insert(machine.id, Contact::new(machine.id, address.clone()));
-            }
-        }
+        let contacts = match &roster {
+            Some(roster) => answering_machines(&node, roster),
+            None => reachable_nodes(&node).await?,
+        };
+        let contacts = BTreeMap::from_iter(contacts.into_iter().map(|it| (it.id, it)));
         let caller = Self { node, contacts };
 
         let prefix = Bytes::new();
@@ -92,4 +94,24 @@ impl Caller {
         };
         (id, answer)
     }
+}
+
+fn answering_machines(node: &Node, roster: &Roster) -> Vec<Contact<NodeAddress>> {
+    let mut contacts = Vec::new();
+    for machine in roster.machines.iter().filter(|it| it.is_answering) {
+        if machine.id == node.id() {
+            contacts.push(node.local().clone());
+        } else if let Some(address) = &machine.address {
+            contacts.push(Contact::new(machine.id, address.clone()));
+        }
+    }
+    contacts
+}
+
+async fn reachable_nodes(node: &Node) -> Result<Vec<Contact<NodeAddress>>, NodeError> {
+    let mut contacts = node.diagnostics().reachable_peers().await?;
+    if node.is_storing() {
+        contacts.push(node.local().clone());
+    }
+    Ok(contacts)
 }

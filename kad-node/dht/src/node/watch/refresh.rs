@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::limits::Source;
-use kad_core::{Contact, Event, Key, Kind, NodeId, QueryError, Read};
+use kad_core::{Contact, Event, Key, Kind, NodeId, Read};
 use kad_net::quic::NodeAddress;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::subscriptions::Subscription;
 use super::view::View;
 use crate::connectivity::backoff::Backoff;
+use crate::node::ReadOptions;
 use crate::{Decision, Node, NodeError, RecordOrigin};
 
 /// Holders at which a watch waits, including this node if it is known to be one. Two of them may be
@@ -217,11 +218,10 @@ impl Refresher {
             _ => Read::All,
         };
         let before = Vec::from_iter(self.view.borrow().records().cloned());
-        let (found, stats) = self.node.find(self.key, kind, read, None).await?;
-        let failure = found
-            .shortfall
-            .map(QueryError::QuorumNotMet)
-            .map(NodeError::from);
+        let (found, stats) = (self.node)
+            .find(self.key, kind, read, ReadOptions::ALLOW_STALE)
+            .await?;
+        let failure = self.node.check_confirmed(kind, &found, stats).err();
 
         self.view.send_modify(|view| {
             view.failure.clone_from(&failure);
@@ -301,12 +301,8 @@ async fn read_first(node: Node, view: watch::Sender<View>) {
 
     let key = view.borrow().key;
     let kind = view.borrow().kind;
-    let read = match kind {
-        Kind::Provider => Read::Providers(usize::MAX),
-        _ => Read::Quorum,
-    };
-    if let Ok((found, stats)) = node.find(key, kind, read, None).await
-        && found.is_confirmed()
+    let reading = node.find(key, kind, Read::of(kind), ReadOptions::default());
+    if let Ok((found, stats)) = reading.await
         && is_new(&view.borrow())
     {
         view.send_modify(|view| view.on_read(&found, stats, node.now()));

@@ -299,7 +299,10 @@ impl Requester {
         let now = self.node.now();
         let verify =
             |bytes| Record::verify(RawRecord::parse(bytes, now).ok()?, &node.rules, now).ok();
-        let records = Vec::from_iter(records.into_iter().filter_map(verify));
+        let mut records = Vec::from_iter(records.into_iter().filter_map(verify));
+        if !self.node.network_kind().is_trusted() {
+            records.retain(|record| !record.is_out_of_reach(now));
+        }
         let (origin, sender) = if self.holder.id == node.local.id {
             (RecordOrigin::Local, Source::UNKNOWN)
         } else {
