@@ -45,6 +45,14 @@ pub struct Config {
     /// operations wait for the PONG of a peer, and fail if a bootstrap node has another kind that this
     /// node does not adopt.
     pub knows_network_kind: bool,
+    /// Whether the driver admits only peers that prove the secret of the network. A node that stores
+    /// records then adopts a trusted kind also from a public address. Default false.
+    pub has_secret: bool,
+    /// Whether nodes that have all guessed an open network may found it. Default true.
+    pub founds_open_network: bool,
+    /// Whether the node has been in a private network until this start. Its saved storing nodes are then
+    /// awaited at the founding of a cluster, but need not agree on a list of machines. Default false.
+    pub was_private: bool,
     /// The [classes](crate::record::RecordTypes::classes) of the optional kinds of record that this
     /// node holds and repairs, ascending. Default: key-value pairs.
     pub optional_classes: Vec<ReplicaClass>,
@@ -144,6 +152,9 @@ impl Config {
             network_kind: NetworkKind::Open,
             adopts_network_kind: false,
             knows_network_kind: true,
+            has_secret: false,
+            founds_open_network: true,
+            was_private: false,
             optional_classes: vec![ReplicaClass::KeyValue],
             promotion_delay: Duration::from_secs(600),
             founders: 1,

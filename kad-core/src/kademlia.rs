@@ -237,6 +237,9 @@ impl<A: Address> Kademlia<A> {
         }
 
         mem::swap(&mut self.out, out);
+        if was_set_back {
+            self.correct_lone_writes();
+        }
         work(self);
         self.run_operations();
         while self.run_cluster() {

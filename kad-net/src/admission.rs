@@ -1,4 +1,4 @@
-//! Which peers a node talks to: their metadata, the rule of the application, and bans.
+//! Which peers a node talks to: the secret of the network, the rule of the application, and bans.
 //!
 //! ```text
 //!   caller                                callee
@@ -15,7 +15,9 @@
 //! them to a transport. The QUIC transport takes the same gate, and runs the exchange as the first
 //! request of each connection, so that the verdict also covers its relays and streams.
 //!
-//! A node without a rule does not wait for the exchange. If it has no metadata either, it
+//! With a [`Secret`], each of these frames also proves it, and is checked before the rule decides.
+//!
+//! A node without a rule or a secret does not wait for the exchange. If it has no metadata either, it
 //! introduces itself only after a peer has refused it.
 
 mod exchange;
@@ -23,6 +25,8 @@ mod gate;
 mod gated;
 mod known_peers;
 mod rule;
+mod secret;
+mod strangers;
 
 use kad_core::protocol::Failure;
 
@@ -32,6 +36,8 @@ pub use self::gate::{Gate, GateConfig, InvalidGateConfig, Rechecked};
 pub use self::gated::{Gated, GatedError};
 pub use self::known_peers::PeerGuard;
 pub use self::rule::{Applicant, PeerRule, RULE_DEADLINE};
+pub use self::secret::{InvalidSecret, Secret};
+pub use self::strangers::PublicPeers;
 pub use crate::wire::admission::{MAX_METADATA, MAX_PROOF};
 
 /// Why two nodes have not admitted each other.
@@ -45,6 +51,12 @@ pub enum AdmissionError {
     /// access.
     #[error("this node does not admit the peer")]
     Excluded,
+    /// One end has a secret, and the other has not proven it.
+    #[error("the two nodes do not have the same secret")]
+    OtherSecret,
+    /// One end is in a trusted network without a secret, and the other has a public address.
+    #[error("a trusted network without a secret admits no peer at a public address")]
+    PublicAddress,
     /// The rule of this node has panicked, or has missed its deadline.
     #[error("the rule of this node has not decided about the peer")]
     Undecided,
@@ -58,7 +70,8 @@ impl AdmissionError {
     #[must_use]
     pub const fn failure(self) -> Failure {
         match self {
-            Self::Refused => Failure::Refused,
+            // Either end may be set up wrongly, so the peer must keep counting in quorums.
+            Self::Refused | Self::OtherSecret | Self::PublicAddress => Failure::Refused,
             Self::Excluded => Failure::Excluded,
             Self::Undecided => Failure::Local,
             Self::Malformed => Failure::Malformed,

@@ -9,20 +9,21 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   restart: on-failure
+  environment:
+    KAD_NETWORK_SECRET: ${KAD_NETWORK_SECRET:?set it to a random text of at least 16 bytes}
 
-# No port is published, so only these containers can join. Give each deployment a network name of its own.
 services:
   one:
     <<: *node
-    command: run --network compose-example --network-kind cluster --replication-factor 3 --parity none --bootstrap two:4000,three:4000 --mode server
+    command: run --network compose-example --replication-factor 3 --parity none --bootstrap two:4000,three:4000 --mode server
     volumes: ["one:/data"]
   two:
     <<: *node
-    command: run --network compose-example --network-kind cluster --replication-factor 3 --parity none --bootstrap one:4000,three:4000 --mode server
+    command: run --network compose-example --replication-factor 3 --parity none --bootstrap one:4000,three:4000 --mode server
     volumes: ["two:/data"]
   three:
     <<: *node
-    command: run --network compose-example --network-kind cluster --replication-factor 3 --parity none --bootstrap one:4000,two:4000 --mode server
+    command: run --network compose-example --replication-factor 3 --parity none --bootstrap one:4000,two:4000 --mode server
     volumes: ["three:/data"]
 
 volumes:

@@ -34,6 +34,7 @@ mod provide;
 mod record;
 mod run;
 mod saved_settings;
+mod secret;
 mod service;
 mod session;
 mod signals;
@@ -100,10 +101,11 @@ Exit status:
   141  the reader of standard output has closed it
 
 Environment:
-  KAD_BOOTSTRAP  bootstrap nodes, separated by commas
-  KAD_DATA       data directory of the node to run or to use; if it is empty, there is no default directory
-  KAD_NETWORK    name of the network
-  RUST_LOG       log filter, such as info or kad_dht=debug";
+  KAD_BOOTSTRAP       bootstrap nodes, separated by commas
+  KAD_DATA            data directory of the node to run or to use; if it is empty, there is no default directory
+  KAD_NETWORK         name of the network
+  KAD_NETWORK_SECRET  secret of the network, unless a file with it is given
+  RUST_LOG            log filter, such as info or kad_dht=debug";
 
 #[derive(Debug, Subcommand)]
 enum Command {

@@ -185,6 +185,12 @@ class Network(ExitStack):
         """Starts the first nodes, and waits until each knows all others."""
         nodes = [self.start(*options) for _ in range(count)]
         until("all have met", lambda: all(len(node.get("/v1/peers")["peers"]) == count - 1 for node in nodes))
+
+        def has_all_voters(node: Node) -> bool:
+            roster = node.get("/v1/status")["roster"]
+            return not roster or [machine["role"] for machine in roster["machines"]].count("voter") >= min(count, 3)
+
+        until("the first machines of a cluster vote", lambda: all(map(has_all_voters, nodes)))
         return nodes
 
     def _check_logs(self) -> None:

@@ -55,7 +55,7 @@ def site(kad_node: str) -> Iterator[Site]:
         for arguments in (["add", "."], ["commit", "-m", "Add data"], ["gc"], ["update-server-info"]):
             run(*git, "--work-tree", tree / "data", *arguments)
 
-        _, publisher = network.servers(2)
+        _, publisher = network.servers(2, "--network-kind=private")
         stored = publisher.command("file", "put", tree, "--name", "site")
         publisher.stop()
         gateway = f"http://{network.start(*CLIENT).gateway}"

@@ -30,6 +30,17 @@ def test_an_import_fails_unless_each_unexpired_line_is_stored(network: Network) 
     assert failed_import(node, b"[\n" + CITY * 500_000, (400, "invalid_request"))["stopped"]
 
 
+def test_an_expired_export_names_the_option_that_restores_it(network, work):
+    node = network.start()
+    (work / "pairs.jsonl").write_text('{"key":"old","value":"Paris","expires":1}\n')
+    command = [network.program, "admin", "import", work / "pairs.jsonl", "--data", node.data]
+    refused = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert refused.returncode == 2 and "--ignore-expires" in refused.stderr
+
+    subprocess.run([*command, "--ignore-expires"], capture_output=True, check=True)
+    assert node.request("GET", "/v1/pairs").body == b'{"key":"old","value":"Paris"}\n'
+
+
 @sizes("length", 100_000, 500_000)
 def test_a_file_of_bad_lines_gets_a_short_error_and_takes_little_memory(network: Network, length: int) -> None:
     node = network.start()

@@ -59,7 +59,9 @@ class GatewayNetwork(Network):
         """Starts a server, and waits until it knows all earlier nodes."""
         data = self.next_directory()
         bootstrap = [f"--bootstrap={earlier.address}" for earlier in self.nodes]
-        self._options[data] = [f"--listen={host or self.new_host()}:{PORT}", "--mode=server", *bootstrap, *options]
+        address = f"--listen={host or self.new_host()}:{PORT}"
+        self._options[data] = ["--network=nautilus", "--network-kind=open", address, "--mode=server"]
+        self._options[data] += [*bootstrap, *options]
 
         node = self.start_in(data)
         until("the node has joined", lambda: len(node.get("/v1/peers")["peers"]) >= len(self.nodes))

@@ -58,6 +58,34 @@ def test_a_network_has_all_its_records_leases_and_pins(deployment: Deployment, a
     assert secrets and secrets == {file: file.read_text() for file in secrets}
 
 
+@archives("cluster", "private", "members")
+def test_a_trusted_network_has_its_pairs_a_month_after_their_writers_are_gone(deployment, archive):
+    report = deployment.unpack(archive)
+    setup = report["setup"]
+    deployment.start_soon(setup)
+    deployment.check_answers(report["soon"])
+
+    def leased_pairs() -> list[str]:
+        leases = [lease for node in deployment.nodes.values() for lease in node.get("/v1/leases")["leases"]]
+        return [lease["name"] for lease in leases if lease["kind"] == "pair"]
+
+    until("only the pair with a TTL is leased", lambda: leased_pairs() == ["ttl/leased"])
+    deployment.stop_all()
+
+    # The node `a` and the reader have written the pairs.
+    pairs = {request: answer for request, answer in report["later"].items() if "/kv/" in request}
+    (survivor,) = {"b", "c"} - {request.split()[0] for request in pairs}
+    deployment.set_clock(setup["written"] + LATER)
+    deployment.start(survivor, *setup["daemons"][survivor])
+    expected = {
+        f"{survivor} {request.split()[1]}?quorum=1": {"value": answer["value"]}
+        for request, answer in pairs.items()
+        if answer["value"] is not None and "/ttl/" not in request
+    }
+    assert len(expected) == 5
+    deployment.check_answers(expected)
+
+
 @archives("members")
 def test_the_join_files_and_the_authority_of_members_stay_valid(deployment: Deployment, archive: Path) -> None:
     report = deployment.unpack(archive)

@@ -38,6 +38,7 @@ mod repair;
 mod republishing;
 mod restart;
 mod retiring;
+mod secret;
 mod settings;
 mod silence;
 mod space;

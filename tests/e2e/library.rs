@@ -40,6 +40,7 @@ mod remote_store;
 mod restores;
 mod roster;
 mod round_trips;
+mod secret;
 mod signed;
 mod simulation;
 mod spans;

@@ -33,10 +33,11 @@ def start(stack: ExitStack, where: Namespace, host: str, bootstrap: list[str], d
     return stack.enter_context(Daemon(where, bootstrap, "--data", str(data), *options, listen=f"{host}:{PORT}"))
 
 
-def wait_for_replicas(where: Namespace, bootstrap: list[str], replicas: int) -> None:
+def wait_for_replicas(where: Namespace, bootstrap: list[str], replicas: int, *options: str) -> None:
     def put() -> bool:
         return (
-            ask(where, bootstrap, "file", "put", "-", stdin=str(time.monotonic()).encode()).get("replicas") == replicas
+            ask(where, bootstrap, "file", "put", "-", *options, stdin=str(time.monotonic()).encode()).get("replicas")
+            == replicas
         )
 
     until(f"a put makes {replicas} replicas", put, SECONDS)
@@ -100,6 +101,8 @@ def test_a_container_is_reached_at_its_published_port(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("is_public", "kind"), [(False, "private"), (True, "open"), (True, "private")])
 def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public, kind, tmp_path):
+    (tmp_path / "secret").write_text("the secret of the laboratory")
+    secret = ["--network-secret-file", str(tmp_path / "secret")] * (is_public and kind == "private")
     hosts_file = tmp_path / "hosts"
     hosts_file.write_text("127.0.0.1 localhost\n")
     # `ip netns exec` gives each process a mount namespace of its own.
@@ -109,10 +112,10 @@ def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public, 
         seed = lab.public(1)[0] if is_public else first.address
         for client in others:
             options = ["--network", NETWORK, "--listen", f"0.0.0.0:{PORT}", "--bootstrap", f"seed:{PORT}", "--no-mdns"]
-            options += ["--data", tmp_path / client.name]
+            options += ["--data", tmp_path / client.name, *secret]
             stack.enter_context(processes.Daemon(client.namespace, with_hosts, *options))
         where = lab.internet if is_public else first.namespace
-        start(stack, where, "0.0.0.0", [], tmp_path / "first", "--no-mdns", "--network-kind", kind)
+        start(stack, where, "0.0.0.0", [], tmp_path / "first", "--no-mdns", "--network-kind", kind, *secret)
         with hosts_file.open("a") as names:
             names.write(f"{seed} seed\n")
 
@@ -122,11 +125,10 @@ def test_a_bootstrap_name_that_resolves_later_works_like_its_address(is_public, 
 
         expected = ("client", 1) if is_public else ("server", 2)
         until(f"both are {expected}", lambda: all(state(client) == expected for client in others), SECONDS)
-        wait_for_replicas(first.namespace, [f"{seed}:{PORT}"], 1 if is_public else 3)
+        wait_for_replicas(first.namespace, [f"{seed}:{PORT}"], 1 if is_public else 3, *secret)
         # These nodes could not know at their start that the network is public.
         for shown in (status(tmp_path / client.name) for client in others):
             assert shown["network_kind"] == kind
-            assert ("--network-kind open" in str(shown["warnings"])) == (is_public and kind == "private")
 
 
 def test_status_names_ignored_addresses_and_a_setting_allows_them(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from lab.requirements import program
 from lab.topology import Client, Lab
 from processes import Daemon, until
 
-CLUSTER = ("--network", "shop", "--network-kind", "cluster")
+CLUSTER = ("--network", "shop")
 
 
 class Pod(Machine):

@@ -39,7 +39,8 @@ def test_lintian_finds_no_error(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_compose_file_forms_a_network_without_privileges_on_a_read_only_root(tmp_path: Path) -> None:
+def test_the_compose_file_forms_a_network_without_privileges_on_a_read_only_root(tmp_path, monkeypatch):
+    monkeypatch.setenv("KAD_NETWORK_SECRET", "the secret of the containers")
     services = json.loads(output("docker-compose", "-f", PACKAGING / "compose.yaml", "config", "--format=json"))[
         "services"
     ]
@@ -52,11 +53,17 @@ def test_the_compose_file_forms_a_network_without_privileges_on_a_read_only_root
     inside += ["--userspec={uid}:{gid}".format_map(process["user"]), str(root), process["args"][0]]
 
     with machines("compose", tmp_path) as nodes:
+        network = nodes.lab.home("bridge", "cone")
         for name in services:
-            nodes.machine(name, nodes.lab.home(name, "open").client).run("cp", "-a", f"{root}/data", "data")
+            nodes.machine(name, network.add_client()).run("cp", "-a", f"{root}/data", "data")
         (root / "etc/hosts").write_text("".join(f"{node.client.address} {name}\n" for name, node in nodes.items()))
         for name, node in nodes.items():
-            node.daemon = node.spawn(*inside, *services[name]["command"])
+            refused = node.run(*inside, *services[name]["command"], check=False)
+            assert refused.returncode == 2 and "KAD_NETWORK_SECRET" in refused.stderr
+            variables = [f"{key}={value}" for key, value in services[name]["environment"].items()]
+            at = inside.index("-i") + 1
+            command = [*inside[:at], *variables, *inside[at:], *services[name]["command"]]
+            node.daemon = node.spawn(*command)
             until("the socket exists", (node.directory / "data/api.sock").exists)
         one, three = nodes["one"], nodes["three"]
         until(

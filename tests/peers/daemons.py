@@ -38,7 +38,7 @@ def syncs(testbed: Testbed, options: Options) -> Table:
     with ExitStack() as stack:
         for number, directory in enumerate(directories):
             listen = ["--listen", f"127.0.0.1:{FIRST_NODE_PORT + number}"]
-            bootstrap = ["--bootstrap", f"127.0.0.1:{FIRST_NODE_PORT}"] if number else []
+            bootstrap = ["--bootstrap", f"127.0.0.1:{FIRST_NODE_PORT}"] if number else ["--network-kind", "private"]
             stack.enter_context(Daemon(testbed.client.namespace, command, "--data", directory, *listen, *bootstrap))
         return asyncio.run(_measure_calls(directories[-1]))
 

@@ -245,7 +245,7 @@ class Network:
         """Starts a daemon, and waits until it listens. `role` replaces the options that select its network."""
         entry = ["--data", self.directory / f"node{len(self.nodes)}"]
         if role is None:
-            role = self.entry if self.nodes else self._name
+            role = self.entry if self.nodes else [*self._name, "--network-kind", "private"]
         options = ["--listen", f"{machine.address}:{self._port}", *entry, *role]
         process = self._stack.enter_context(Daemon(machine.namespace, [self.program], *options))
         self.nodes.append(Node(machine, process, entry))

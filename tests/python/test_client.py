@@ -154,6 +154,10 @@ async def test_a_pair_is_read_watched_and_deleted_through_another_node(a, b):
     pair = await b.get("city/ü")
     assert (pair.value, pair.version, pair.writer) == (b"Paris", version, a.id)
     assert (await b.get("city/ü", quorum=1)).confirmed
+    with pytest.raises(kad.KadError, match="quorum not met") as unconfirmed:
+        await b.get("city/ü", quorum=3)
+    stale = await b.get("city/ü", quorum=3, allow_stale=True)
+    assert not stale.confirmed and unconfirmed.value.stale == stale
     changes = a.watch("city/ü".encode())
     assert await anext(changes) == pair
     assert (await b.put("city/ü", b"\xff", ttl=2)).version > version

@@ -226,8 +226,8 @@ impl<A: Address> Cluster<A> {
         let state = bytes
             .and_then(State::decode)
             .filter(|state| state.saved.machine.id == self.id);
-        let is_original =
-            bytes.is_none() && self.disk.had_records && !self.earlier_nodes.is_empty();
+        let was_cluster = !self.earlier_nodes.is_empty() && !self.config.was_private;
+        let is_original = bytes.is_none() && self.disk.had_records && was_cluster;
         let machine = if is_original {
             original_machine(self.id)
         } else {

@@ -333,6 +333,9 @@ pub enum QueryError {
     /// The node is set up for a cluster, but has no roster: its founding waits for further nodes, or its
     /// peers are not set up for a cluster.
     NoRoster,
+    /// The bootstrap nodes have only guessed that their network is open, and this node
+    /// [founds no such network](crate::Config::founds_open_network).
+    NoNetworkKind,
     /// The bootstrap nodes belong to another kind of network than this node is set up for.
     OtherNetworkKind {
         /// The kind of this node.
@@ -359,6 +362,9 @@ impl core::fmt::Display for QueryError {
             Self::Undecided => "this node cannot validate the record yet",
             Self::Damaged => "the record is damaged on disk, and no intact replica was found",
             Self::NoRoster => "this node has neither founded nor joined a cluster",
+            Self::NoNetworkKind => {
+                "neither this node nor its bootstrap nodes know the kind of their network"
+            }
             Self::OtherNetworkKind { own, network } => {
                 return write!(
                     f,

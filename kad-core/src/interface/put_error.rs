@@ -40,7 +40,7 @@ pub enum PutErrorKind {
     /// The driver [refuses](crate::driver::Approval::Refused) the record, for this reason.
     Denied(String),
     /// An open network takes 1 write/s per key, with a burst of 14, and the turn of this write has not
-    /// come within 60 s.
+    /// come within 60 s, or 80 writes wait already.
     RateLimited,
     /// The holders have a newer version, a version other than the expected version, or a different
     /// value with the same version number.

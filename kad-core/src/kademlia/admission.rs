@@ -72,6 +72,9 @@ impl<A: Address> Kademlia<A> {
             Request::Store { deployment, .. } if self.is_other_cluster(*deployment) => {
                 Some(Rejection::OtherCluster)
             }
+            Request::Store { .. } | Request::Offer { .. } if !self.config.knows_network_kind => {
+                Some(Rejection::Busy)
+            }
             _ if self.is_store_busy(from) => Some(Rejection::Busy),
             Request::FindValue(_) => None,
             Request::Store { entries, .. } => {

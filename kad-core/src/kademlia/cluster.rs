@@ -111,6 +111,7 @@ impl<A: Address> Kademlia<A> {
                 self.emit(Event::StoringNodesChanged);
             }
         }
+        self.confirm_cluster();
         if self.join.has_waiting_operations && !self.is_cluster_starting() {
             self.begin_waiting_operations();
         }

@@ -18,8 +18,8 @@ use crate::config::QUERY_TIMEOUT;
 use crate::interface::outcome::{Finished, Found, QueryStats, Written};
 use crate::limits::write_limits::{WRITER_BURST, WriteLimits};
 use crate::operation::{
-    Action, Context, Draft, Get, Put, PutError, PutOptions, Reply, Search, Step, VersionCache,
-    Writer,
+    Action, Context, Draft, Get, Put, PutError, PutErrorKind, PutOptions, Reply, Search, Step,
+    VersionCache, Writer,
 };
 use crate::query::QuorumCommand;
 use crate::record::Slot;
@@ -161,7 +161,13 @@ impl<A: Address> Kademlia<A> {
         writer: Writer,
         batch: Option<QueryId>,
     ) {
-        match Put::new(draft, options, writer, self.now) {
+        let put = Put::new(draft, options, writer, self.now).and_then(|put| {
+            if self.has_too_many_waiting(&put) {
+                return Err(PutErrorKind::RateLimited);
+            }
+            Ok(put)
+        });
+        match put {
             Ok(put) => self.add_operation(id, Machine::Put(Box::new(put)), Phase::Waiting, batch),
             Err(kind) => {
                 let finished = Finished {

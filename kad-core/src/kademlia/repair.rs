@@ -275,6 +275,15 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
+    /// Lowers the versions that this node has written alone, as its clock has been set back since.
+    pub(super) fn correct_lone_writes(&mut self) {
+        let fallbacks = self.operations.versions.take_fallbacks();
+        for fallbacks in fallbacks.chunks(MAX_RECORDS) {
+            let entries = fallbacks.iter().cloned().map(StoreEntry::from).collect();
+            self.put_others(Purpose::Redated, entries, Origin::Peer(Source::UNKNOWN));
+        }
+    }
+
     /// Schedules a repair with a census. The census finds this node's records that are dated in the
     /// future, and replicates the records whose dates have been corrected.
     pub(super) fn repair_dates(&mut self) {

@@ -94,6 +94,9 @@ impl<A: Address> Kademlia<A> {
             return;
         }
         self.join.records = Records::Fetching;
+        if self.join.is_reported_by_driver {
+            self.ask_discovered_peers(seeds);
+        }
 
         if !self.join.is_reported_by_driver {
             self.join.is_running = true;
@@ -249,6 +252,15 @@ impl<A: Address> Kademlia<A> {
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         !self.has_storing_contact() && self.absence().is_some()
+    }
+
+    /// Whether this node may be on one side of a partition that it would not probe by itself: it keeps no
+    /// list of storing nodes, has lost a peer, and has fewer contacts than a record has holders.
+    #[must_use]
+    pub fn may_be_partitioned(&self) -> bool {
+        !self.config.policy().lists_storing_nodes
+            && self.table.len() < self.config.k
+            && self.absence().is_some()
     }
 
     /// Whether all other storing nodes have stopped or left in order, or there were none.

@@ -10,11 +10,40 @@ use super::Kademlia;
 use super::operations::{Machine, Phase};
 use super::timers::Timer;
 use crate::interface::outcome::Written;
+use crate::limits::write_limits::WRITER_BURST;
 use crate::operation::{Put, PutError, PutErrorKind, Reply};
 use crate::record::Slot;
 use crate::{Address, QueryId};
 
+/// The most puts that wait behind other puts, and that no later put replaces. One record could not write
+/// as many within a deadline, and more would take the places of all other operations.
+const MAX_WAITING_WRITES: usize = 80;
+
 impl<A: Address> Kademlia<A> {
+    /// Whether a new put would have to wait for the rate of its record, and too many puts do so already.
+    pub(super) fn has_too_many_waiting(&self, put: &Put<A>) -> bool {
+        let turns = &self.operations.turns;
+        let queue = put.exclusive_slot().and_then(|slot| turns.get(&slot));
+        let Some(queue) = queue.filter(|queue| queue.len() >= WRITER_BURST) else {
+            return false;
+        };
+        let last = queue.back().and_then(|&id| self.put(id));
+        if !self.config.policy().has_quotas || last.is_some_and(|last| put.replaces(last)) {
+            return false;
+        }
+
+        let pairs = turns
+            .values()
+            .flat_map(|queue| queue.iter().zip(queue.iter().skip(1)));
+        let waiting = pairs.filter(|&(&earlier, &later)| !self.is_replaced(earlier, later));
+        waiting.count() >= MAX_WAITING_WRITES
+    }
+
+    fn is_replaced(&self, earlier: QueryId, later: QueryId) -> bool {
+        let puts = self.put(earlier).zip(self.put(later));
+        puts.is_some_and(|(earlier, later)| later.replaces(earlier))
+    }
+
     /// Begins an operation that no other put precedes, or makes it wait for the rate of its record.
     pub(super) fn begin_within_rate(&mut self, id: QueryId) {
         let now = self.now.monotonic;
@@ -59,10 +88,7 @@ impl<A: Address> Kademlia<A> {
         };
 
         let queue = self.queue_of(slot);
-        let replaces = |pair: &&[QueryId]| {
-            let puts = self.put(pair[0]).zip(self.put(pair[1]));
-            puts.is_some_and(|(earlier, later)| later.replaces(earlier))
-        };
+        let replaces = |pair: &&[QueryId]| self.is_replaced(pair[0], pair[1]);
         let merged = queue.windows(2).take_while(replaces).count();
 
         // The put that runs has to be the first of its queue.

@@ -6,7 +6,8 @@
 //! reads monotonic, and has that version stored again.
 //!
 //! A quorum of a cluster has each acknowledged write, so there a confirmed result overrules the cache:
-//! the cluster was restored from a backup, or has dropped a tombstone.
+//! the cluster was restored from a backup, or has dropped a tombstone. If too few voters have the newest
+//! version, the get first writes it back to a quorum, so that no later read returns an older version.
 
 use alloc::boxed::Box;
 
@@ -15,8 +16,9 @@ use crate::clocks::Agreement;
 use crate::interface::input::Approval;
 use crate::interface::outcome::Found;
 use crate::interface::output::Check;
-use crate::quorum::Reason;
+use crate::quorum::{Reason, ReplicaCount, Wait, WriteGoal};
 use crate::record::Slot;
+use crate::replication::{Write, WriteOptions};
 use crate::{Key, Kind, QueryError, Read, Record, StoreOp, StoreReply, UnixTime};
 
 /// The query of a [`Command::Get`](crate::Command::Get).
@@ -36,6 +38,8 @@ pub(crate) struct Get<A> {
     allow_stale: bool,
     /// The query result and a newer cached version, kept while the driver validates that version.
     checking: Option<(Found<A>, Record)>,
+    /// A result whose version is being written back.
+    spreading: Option<Box<Found<A>>>,
     /// A result whose pair has reached the end of its TTL according to the local clock, kept while
     /// the clocks of peers are read.
     ended: Option<Box<Found<A>>>,
@@ -49,6 +53,7 @@ impl<A> Get<A> {
             search,
             allow_stale,
             checking: None,
+            spreading: None,
             ended: None,
         }
     }
@@ -153,9 +158,17 @@ impl<A> Get<A> {
         cx: &mut Context<'_>,
     ) -> GetStep<A> {
         let has_asked = self.ended.is_some();
-        let found = match self.ended.take() {
-            Some(found) => *found,
-            None => match self.advance(reply, cx) {
+        let found = match (self.ended.take(), self.spreading.take(), reply) {
+            (Some(found), ..) => *found,
+            (_, Some(found), Reply::Sent(result)) => match result {
+                Ok(stored) => after_write_back(*found, &stored.count),
+                Err(error) => return Step::Done(Err(error)),
+            },
+            (_, _, reply) => match self.advance(reply, cx) {
+                Step::Done(Ok(found)) if let Some(write) = self.write_back(&found) => {
+                    self.spreading = Some(Box::new(found));
+                    return Step::Do(Action::Send(write));
+                }
                 Step::Done(Ok(found)) => found,
                 step => return step,
             },
@@ -185,6 +198,25 @@ impl<A> Get<A> {
         Step::Done(self.conclude(found, cx.now.unix))
     }
 
+    /// The write that brings the version of a confirmed read to a quorum, if it may not be there yet.
+    fn write_back(&self, found: &Found<A>) -> Option<Write> {
+        let is_default = self.search.read == Read::Quorum && self.search.quorum.is_none();
+        let is_needed = is_default && found.is_spreading && found.is_confirmed();
+        let record = found.records.first();
+        let record = record.filter(|record| is_needed && record.kind().has_one_version())?;
+
+        Some(Write {
+            record: record.clone(),
+            expected: None,
+            options: WriteOptions {
+                republish: false,
+                goal: WriteGoal::new(Wait::Quorum),
+                quorum: None,
+            },
+            client: None,
+        })
+    }
+
     /// Turns a missed quorum into an error, unless the caller allows a stale value and there is one.
     ///
     /// Without a quorum, neither an empty result nor a tombstone proves that the key has no value.
@@ -203,6 +235,15 @@ impl<A> Get<A> {
             _ => Ok(found),
         }
     }
+}
+
+/// A read is not confirmed if its write-back could not reach a quorum. Holders that refuse the version, as
+/// full holders do, must not make it unreadable.
+fn after_write_back<A>(mut found: Found<A>, count: &ReplicaCount) -> Found<A> {
+    if count.unreachable > 0 && count.newer == 0 && count.full == 0 {
+        found.shortfall = count.check(None).err();
+    }
+    found
 }
 
 /// Whether the holders may have forgotten the deletion of a record before the record would expire.

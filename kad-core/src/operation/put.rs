@@ -53,7 +53,9 @@ use crate::interface::output::Check;
 use crate::limits::source::Source;
 use crate::limits::write_limits::Charge;
 use crate::record::{Slot, precedence};
-use crate::{Address, Duration, Instant, Kind, Now, QueryError, Read, StoreOp, StoreReply};
+use crate::{
+    Address, Duration, Instant, Kind, Now, QueryError, Read, StoreOp, StoreReply, UnixTime,
+};
 
 /// The delay before a retry, when holders have refused a version because of their rate limit or
 /// because it is too far ahead of their clocks.
@@ -394,7 +396,12 @@ impl<A: Address> Put<A> {
         match judgement? {
             Judgement::Succeed => {
                 let is_spreading = stored.count.check(None).is_err();
+                let is_lone = is_spreading && stored.holders.is_empty() && !attempt.is_blind;
+                let version = cx.versions.fallback_version(attempt.previous.as_ref());
                 cx.versions.observe(&attempt.record, is_spreading, cx.now);
+                if is_lone && attempt.record.expiry() == UnixTime::NEVER && !attempt.republishes() {
+                    cx.versions.set_fallback(attempt.fallback(version)?);
+                }
                 Ok(Step::Done(self.written(stored, cx)))
             }
             Judgement::Resend => {

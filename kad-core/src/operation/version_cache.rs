@@ -4,8 +4,14 @@
 //! The holders of a key change over time, so a quorum can return an older version than an earlier
 //! quorum did. A version only needs to be cached until it expires, because writers make sure that
 //! it does not expire before its predecessors.
+//!
+//! Only their versions, which come from clocks, order two writes that share no holder. So a record that
+//! never expires, and that this node has written alone, keeps a *fallback* here: the same record with the smallest
+//! version that follows its predecessor. If the clock is set back, the fallback replaces the record in the
+//! store, which would otherwise win against later writes of a quorum.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use crate::record::{Slot, precedence};
 use crate::{Duration, Instant, Now, Record, UnixTime};
@@ -39,6 +45,14 @@ struct Entry {
     repaired: Option<Instant>,
     /// Until when this version may be on its way to a quorum; `None` if that is not known.
     spreads_until: Option<Instant>,
+    fallback: Option<Record>,
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        let records = self.fallback.iter().chain([&self.record]);
+        records.map(|record| record.as_bytes().len()).sum()
+    }
 }
 
 impl VersionCache {
@@ -58,12 +72,14 @@ impl VersionCache {
         let versions = cached.iter().map(|entry| &entry.record).chain(&found);
         let newest = versions.max_by(|one, other| precedence(one.as_raw(), other.as_raw()))?;
         let is_known = |entry: &&Entry| entry.record.version() == newest.version();
+        let known = cached.as_ref().filter(is_known);
         self.uses += 1;
         let entry = Entry {
             record: newest.clone(),
             used: self.uses,
             repaired: cached.as_ref().and_then(|entry| entry.repaired),
-            spreads_until: (cached.as_ref().filter(is_known)).and_then(|entry| entry.spreads_until),
+            spreads_until: known.and_then(|entry| entry.spreads_until),
+            fallback: known.and_then(|entry| entry.fallback.clone()),
         };
         self.insert(slot, entry);
         Some(newest.clone())
@@ -103,12 +119,10 @@ impl VersionCache {
     /// Drops versions that are dated in the future. Otherwise a read would restore them once their
     /// date arrives.
     pub(crate) fn forget_postdated(&mut self, now: UnixTime) {
-        let postdated = self
-            .records
-            .extract_if(.., |_, entry| entry.record.is_postdated(now));
-        self.bytes -= postdated
-            .map(|(_, entry)| entry.record.as_bytes().len())
-            .sum::<usize>();
+        let postdated = self.records.extract_if(.., |_, entry| {
+            entry.fallback.is_none() && entry.record.is_postdated(now)
+        });
+        self.bytes -= postdated.map(|(_, entry)| entry.bytes()).sum::<usize>();
     }
 
     /// Returns whether the cached version may be sent to its holders again, and records the attempt
@@ -128,7 +142,7 @@ impl VersionCache {
     }
 
     fn insert(&mut self, slot: Slot, entry: Entry) {
-        self.bytes += entry.record.as_bytes().len();
+        self.bytes += entry.bytes();
         self.records.insert(slot, entry);
 
         while self.records.len() > MAX_CACHED_VERSIONS || self.bytes > MAX_CACHED_BYTES {
@@ -145,9 +159,42 @@ impl VersionCache {
         self.remove(slot);
     }
 
+    /// The version for the fallback of a write that replaces `previous`, which may have a fallback too.
+    pub(crate) fn fallback_version(&self, previous: Option<&Record>) -> u64 {
+        let version = previous.map_or(0, |previous| {
+            let entry = self.records.get(&previous.slot());
+            let entry = entry.filter(|entry| entry.record == *previous);
+            let fallback = entry.and_then(|entry| entry.fallback.as_ref());
+            fallback.unwrap_or(previous).version()
+        });
+        version.saturating_add(1)
+    }
+
+    /// Sets the fallback of the cached version.
+    pub(crate) fn set_fallback(&mut self, fallback: Record) {
+        let slot = fallback.slot();
+        if let Some(mut entry) = self.remove(slot) {
+            entry.fallback = Some(fallback);
+            self.insert(slot, entry);
+        }
+    }
+
+    /// Drops the versions that have a fallback, and returns the fallbacks.
+    pub(crate) fn take_fallbacks(&mut self) -> Vec<Record> {
+        let lone = self
+            .records
+            .extract_if(.., |_, entry| entry.fallback.is_some());
+        let entries = Vec::from_iter(lone.map(|(_, entry)| entry));
+        self.bytes -= entries.iter().map(Entry::bytes).sum::<usize>();
+        entries
+            .into_iter()
+            .filter_map(|entry| entry.fallback)
+            .collect()
+    }
+
     fn remove(&mut self, slot: Slot) -> Option<Entry> {
         let entry = self.records.remove(&slot)?;
-        self.bytes -= entry.record.as_bytes().len();
+        self.bytes -= entry.bytes();
         Some(entry)
     }
 }

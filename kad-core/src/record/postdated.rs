@@ -5,6 +5,9 @@
 //! clock may also be behind now, and the record be the newest version. So a record gives way to a
 //! smaller version only if it is also postdated by the *latest clock*: the clock that is furthest
 //! ahead among this node and its contacts.
+//!
+//! A record that never expires hides a permanent version, or is one. So the only smaller version that
+//! replaces it is a copy of itself.
 
 use super::{Kind, MAX_CLOCK_SKEW, RawRecord, Rules, verify_typed, version_order};
 use crate::{Duration, UnixTime};
@@ -38,13 +41,17 @@ pub fn corrects_date(
     now: UnixTime,
     latest_clock: UnixTime,
 ) -> bool {
+    if old.expiry() == UnixTime::NEVER && new.version() < old.version() {
+        return is_same_write(old, new) && has_future_version(old, now);
+    }
     if old == new || !rules.is_postdated(old, now) || rules.is_postdated(new, now) {
         return false;
     }
     if version_order(new, old).is_ge() {
         return true;
     }
-    if !rules.is_postdated(old, latest_clock.max(now)) {
+    // A holder that is away would bring `old` back, and a record that never expires would be lost with it.
+    if new.expiry() == UnixTime::NEVER || !rules.is_postdated(old, latest_clock.max(now)) {
         return false;
     }
 
@@ -57,6 +64,13 @@ pub fn corrects_date(
         _ => UnixTime::from_micros(new.version()) + MAX_CLOCK_SKEW >= now,
     };
     is_current && has_future_version(old, now)
+}
+
+/// Whether two records of one slot differ at most in their versions.
+fn is_same_write(one: &RawRecord, other: &RawRecord) -> bool {
+    let dates = |record: &RawRecord| (record.issued(), record.end());
+    (one.author(), dates(one), one.value()) == (other.author(), dates(other), other.value())
+        && one.is_tombstone() == other.is_tombstone()
 }
 
 pub(super) fn has_future_version(record: &RawRecord, now: UnixTime) -> bool {

@@ -185,6 +185,8 @@ pub fn redate(
         end => Duration::from_secs(end.secs_since(record.issued()?)),
     };
     let version = match record.kind() {
+        // Trusted nodes take any version of a pair that never expires.
+        Kind::KeyValue if record.expiry() == UnixTime::NEVER => record.version(),
         Kind::KeyValue if has_future_version(record, now) => REDATED_VERSION,
         _ => version_when_signed_again(record, now),
     };

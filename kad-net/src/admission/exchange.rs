@@ -9,7 +9,7 @@ use kad_core::{Access, Contact, NodeId};
 use super::{AdmissionError, Applicant, Gate};
 use crate::WireAddress;
 use crate::wire::Codec;
-use crate::wire::admission::{Introduce, Introduction};
+use crate::wire::admission::{Introduce, Introduction, NO_VALID_TAG, Tagged};
 
 /// A peer, before its metadata is known.
 #[derive(Debug, Clone, Copy)]
@@ -35,7 +35,7 @@ impl PeerAddress {
 impl Gate {
     /// Whether this node has to complete the exchange before it sends other requests.
     pub(crate) fn introduces_first(&self) -> bool {
-        self.has_rule() || self.0.config.proof.is_some()
+        self.needs_introduction() || self.0.config.proof.is_some()
     }
 
     /// Whether this node has metadata, and has not met this peer.
@@ -61,11 +61,12 @@ impl Gate {
     }
 
     /// The first request of a caller.
-    pub(crate) fn first_request(&self) -> Bytes {
-        match self.0.config.proof.clone() {
-            Some(proof) => encoded(Introduce::Proof(proof).encode()),
-            None => encoded(Introduce::Metadata(self.own_metadata()).encode()),
-        }
+    pub(crate) fn first_request(&self, callee: NodeId) -> Bytes {
+        let request = match self.0.config.proof.clone() {
+            Some(proof) => Introduce::Proof(proof),
+            None => Introduce::Metadata(self.own_metadata()),
+        };
+        encoded(request.encode_with(&self.tags_for(callee)))
     }
 
     /// Judges the callee by its answer to the first request. Returns the second request, if the
@@ -76,14 +77,21 @@ impl Gate {
         answer: &Bytes,
     ) -> Result<Option<Bytes>, AdmissionError> {
         self.check_answer(answer)?;
-        let metadata = match Introduction::decode(answer) {
-            Ok(Introduction::Metadata(metadata)) => metadata,
+        let (metadata, tags) = match Introduction::decode_tagged(answer) {
+            Ok(Tagged {
+                message: Introduction::Metadata(metadata),
+                tags,
+            }) => (metadata, tags),
             // An implementation without the exchange has no metadata.
-            _ if Codec::rejection_in(answer) == Some(Rejection::Unsupported) => Bytes::new(),
+            _ if Codec::rejection_in(answer) == Some(Rejection::Unsupported) => Default::default(),
             _ => return Err(AdmissionError::Malformed),
         };
-        self.judge(peer, metadata).await?;
-        let second = || encoded(Introduce::Metadata(self.own_metadata()).encode());
+        self.judge(peer, metadata, tags).await?;
+
+        let second = || {
+            let request = Introduce::Metadata(self.own_metadata());
+            encoded(request.encode_with(&self.tags_for(peer.id)))
+        };
         Ok(self.0.config.proof.is_some().then(second))
     }
 
@@ -91,20 +99,25 @@ impl Gate {
     pub(crate) async fn on_introduce(
         &self,
         peer: PeerAddress,
-        request: Introduce,
+        request: Tagged<Introduce>,
     ) -> Result<Bytes, AdmissionError> {
-        match request {
-            Introduce::Metadata(metadata) => self.judge(peer, metadata).await?,
-            Introduce::Proof(proof) => self.judge_proof(peer, proof).await?,
+        let Tagged { message, tags } = request;
+        match message {
+            Introduce::Metadata(metadata) => self.judge(peer, metadata, tags).await?,
+            Introduce::Proof(proof) => self.judge_proof(peer, proof, &tags).await?,
         }
-        Ok(encoded(
-            Introduction::Metadata(self.own_metadata()).encode(),
-        ))
+
+        let answer = Introduction::Metadata(self.own_metadata());
+        Ok(encoded(answer.encode_with(&self.tags_for(peer.id))))
     }
 
     /// The answer to a peer that is not admitted.
-    pub(super) fn refusal_for(&self, peer: NodeId) -> Bytes {
-        encoded(Introduction::NotAdmitted(self.notice_for(peer)).encode())
+    pub(super) fn refusal_for(&self, peer: NodeId, cause: AdmissionError) -> Bytes {
+        let refusal = Introduction::NotAdmitted(self.notice_for(peer));
+        encoded(match cause {
+            AdmissionError::OtherSecret => refusal.encode_with(NO_VALID_TAG),
+            _ => refusal.encode(),
+        })
     }
 
     /// Fails if the answer to any request is a refusal.
@@ -112,8 +125,13 @@ impl Gate {
         if !Introduction::is_refusal(answer) {
             return Ok(());
         }
-        if let Ok(Introduction::NotAdmitted(notice)) = Introduction::decode(answer) {
+        if let Ok(Tagged { message, tags }) = Introduction::decode_tagged(answer)
+            && let Introduction::NotAdmitted(notice) = message
+        {
             self.on_notice(&notice);
+            if tags == NO_VALID_TAG {
+                return Err(AdmissionError::OtherSecret);
+            }
         }
         Err(AdmissionError::Refused)
     }
@@ -144,8 +162,24 @@ impl Gate {
         self.0.config.metadata.clone().unwrap_or_default()
     }
 
-    async fn judge(&self, peer: PeerAddress, metadata: Bytes) -> Result<(), AdmissionError> {
+    async fn judge(
+        &self,
+        peer: PeerAddress,
+        metadata: Bytes,
+        tags: Bytes,
+    ) -> Result<(), AdmissionError> {
         self.check_bans(peer)?;
+        self.check_tags(peer, &tags)?;
+        self.apply_rule(peer, metadata).await?;
+
+        if let Some(known) = self.0.state.lock().peers.get(peer.id) {
+            known.tags = tags.clone();
+        }
+        // The secret may have changed while the rule decided.
+        self.check_tags(peer, &tags)
+    }
+
+    async fn apply_rule(&self, peer: PeerAddress, metadata: Bytes) -> Result<(), AdmissionError> {
         let applicant = Applicant {
             id: peer.id,
             address: peer.address,
@@ -181,8 +215,14 @@ impl Gate {
         })
     }
 
-    async fn judge_proof(&self, peer: PeerAddress, proof: Bytes) -> Result<(), AdmissionError> {
+    async fn judge_proof(
+        &self,
+        peer: PeerAddress,
+        proof: Bytes,
+        tags: &[u8],
+    ) -> Result<(), AdmissionError> {
         self.check_bans(peer)?;
+        self.check_tags(peer, tags)?;
         let Some(rule) = &self.0.config.rule else {
             return Ok(());
         };
@@ -197,7 +237,7 @@ impl Gate {
         if self.is_banned_at(peer.id, [peer.address.ip()]) {
             return Err(self.ban_error());
         }
-        Ok(())
+        self.check_host(peer.address.ip())
     }
 
     /// The error of a request to a banned peer. An expelled node must not conclude that it is the

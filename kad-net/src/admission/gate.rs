@@ -16,10 +16,10 @@ use tokio::sync::{Notify, RwLock, watch};
 
 use super::known_peers::{KnownPeers, PeerGuard};
 use super::rule::GuardedRule;
-use super::{Applicant, MAX_METADATA, MAX_PROOF, PeerRule};
+use super::{AdmissionError, Applicant, MAX_METADATA, MAX_PROOF, PeerRule, PublicPeers, Secret};
 
 /// Peers that are judged concurrently by [`Gate::recheck`].
-const MAX_RECHECKS: usize = 256;
+pub(super) const MAX_RECHECKS: usize = 256;
 
 /// What a node presents to its peers, and its rule for them. Default: nothing, and no rule.
 #[derive(Clone, Default)]
@@ -105,19 +105,21 @@ pub struct Rechecked {
 pub struct Gate(pub(super) Arc<Inner>);
 
 pub(super) struct Inner {
-    local: NodeId,
+    pub(super) local: NodeId,
     pub(super) config: GateConfig,
     /// The origin of the clock of bans.
     started: tokio::time::Instant,
     pub(super) state: Mutex<State>,
     /// Signals that a peer may have lost access.
-    restricted: watch::Sender<()>,
+    pub(super) restricted: watch::Sender<()>,
     /// Signals each verdict.
     pub(super) judged: Notify,
     /// Read-locked from the call of the rule until its verdict is recorded.
     pub(super) judging: RwLock<()>,
     /// Held during a recheck, so that the verdicts of the latest one count.
     rechecking: tokio::sync::Mutex<()>,
+    /// Whether the state has a secret; each request reads this.
+    pub(super) has_secret: AtomicBool,
     /// Whether the transport runs the exchange and closes connections by itself.
     is_in_transport: AtomicBool,
     /// Closes the connections of another transport to a peer.
@@ -127,6 +129,10 @@ pub(super) struct Inner {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) peers: KnownPeers,
+    pub(super) secret: Option<Secret>,
+    pub(super) public_peers: PublicPeers,
+    /// The latest refusal for the secret or for an address, and its time.
+    pub(super) refusal: Option<(AdmissionError, tokio::time::Instant)>,
     timed: Bans,
     listed: Bans,
     /// The notice of each expelled node. The caller of [`Gate::expel`] limits their number.
@@ -155,6 +161,7 @@ impl Gate {
             judged: Notify::new(),
             judging: RwLock::default(),
             rechecking: tokio::sync::Mutex::default(),
+            has_secret: AtomicBool::new(false),
             is_in_transport: AtomicBool::new(false),
             disconnect: OnceLock::new(),
         })))
@@ -172,7 +179,7 @@ impl Gate {
         self.0.config.has_rule()
     }
 
-    /// The access of a peer at this address; `None` if the rule has not judged the peer.
+    /// The access of a peer at this address; `None` if the peer has yet to introduce itself.
     #[must_use]
     pub fn access(&self, peer: &Contact<impl Address>) -> Option<Access> {
         self.access_at(peer.id, peer.address.hosts())
@@ -194,7 +201,7 @@ impl Gate {
             return Some(Access::Refused);
         }
         let known = self.0.state.lock().peers.get(id).map(|peer| peer.access);
-        known.or_else(|| (!self.has_rule()).then_some(Access::Full))
+        known.or_else(|| (!self.needs_introduction()).then_some(Access::Full))
     }
 
     /// The metadata that a peer has presented last; `None` unless the peer is known and admitted.
@@ -409,10 +416,12 @@ impl Gate {
         self.0.is_in_transport.store(true, Ordering::Relaxed);
     }
 
-    /// Waits until a peer is refused, or its host is banned.
+    /// Waits until a peer or its host is refused.
     pub(crate) async fn refused(&self, peer: NodeId, host: Option<IpAddr>) {
         let mut restrictions = self.restrictions();
-        while self.access_at(peer, host) != Some(Access::Refused) {
+        while self.access_at(peer, host) != Some(Access::Refused)
+            && host.is_none_or(|host| self.check_host(host).is_ok())
+        {
             // `self` holds the sender.
             let _ = restrictions.changed().await;
         }

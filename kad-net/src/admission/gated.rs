@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
+use futures::stream::{self, StreamExt as _};
 use kad_core::limits::Source;
 use kad_core::protocol::Failure;
 use kad_core::{Access, Contact, NetworkId, NodeId};
@@ -18,7 +20,8 @@ use tokio::time::timeout;
 use tracing::Instrument as _;
 
 use super::exchange::PeerAddress;
-use super::{AdmissionError, Gate};
+use super::gate::MAX_RECHECKS;
+use super::{AdmissionError, Applicant, Gate, Secret};
 use crate::semaphore::FairSemaphore;
 use crate::wire::admission::Introduce;
 use crate::{Answer, Inbound, Reply as _, Transport, TransportError, TransportStats};
@@ -29,6 +32,9 @@ const MAX_ANSWERS: usize = 256;
 
 /// How long an answer waits for the metadata that was requested at the same time.
 const METADATA_DELAY: Duration = Duration::from_millis(500);
+
+/// How long a peer may take to prove a new secret.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An exchange that concurrent requests share; set once it has succeeded.
 type Exchange = OnceCell<()>;
@@ -96,6 +102,41 @@ impl<T: Transport> Gated<T> {
         }
     }
 
+    /// The gate of this transport.
+    #[must_use]
+    pub const fn gate(&self) -> &Gate {
+        &self.gate
+    }
+
+    /// Replaces the [secret](Gate::require_secret). Peers that have proven none of its lines are asked for
+    /// a new proof, so that they stay connected. Returns the number of those that are refused instead.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, peers with the old secret keep their connections.
+    pub async fn change_secret(&self, secret: Secret) -> usize
+    where
+        T::Address: From<SocketAddr>,
+    {
+        self.gate.require_secret(secret);
+        let ask = |peer: Applicant| async move {
+            let contact = Contact {
+                id: peer.id,
+                address: peer.address.into(),
+            };
+            // The tags that the gate has afterwards are the result.
+            let _ = timeout(PROOF_TIMEOUT, self.introduce(&contact)).await;
+        };
+        let peers = stream::iter(self.gate.outdated_peers());
+        peers.for_each_concurrent(MAX_RECHECKS, ask).await;
+
+        let refused = self.gate.outdated_peers();
+        let count = refused.len();
+        for peer in refused {
+            self.gate.record(peer, Access::Refused);
+        }
+        count
+    }
+
     /// Whether the exchange with a peer has to come before the next request.
     fn must_introduce_to(&self, peer: NodeId) -> bool {
         self.gate.introduces_first() && !self.gate.is_in_transport() && !self.gate.knows(peer)
@@ -112,7 +153,9 @@ impl<T: Transport> Gated<T> {
             shared
         };
         let exchange = || async {
-            let answer = self.send(to, self.gate.first_request(), &|_| ()).await?;
+            let answer = self
+                .send(to, self.gate.first_request(to.id), &|_| ())
+                .await?;
             let peer = PeerAddress::of(to);
             if let Some(second) = self.gate.on_introduction(peer, &answer.frame).await? {
                 self.send(to, second, &|_| ()).await?;
@@ -181,7 +224,7 @@ impl<T: Transport> Gated<T> {
         let Some(permit) = self.permits.take(Source::of(&from)) else {
             return;
         };
-        let request = Introduce::decode(&frame);
+        let request = Introduce::decode_tagged(&frame);
         let gate = self.gate.clone();
         let mut answers = self.answers.lock();
         // The panic hook has logged the message of a panic.
@@ -192,7 +235,8 @@ impl<T: Transport> Gated<T> {
                 Ok(request) => gate.on_introduce(PeerAddress::of(&from), request).await,
                 // The peer introduces itself, and repeats the request.
                 Err(_) if gate.access_of_sender(&from).is_none() => {
-                    return reply.send(gate.refusal_for(from.id)).await;
+                    let refusal = gate.refusal_for(from.id, AdmissionError::Excluded);
+                    return reply.send(refusal).await;
                 }
                 Err(_) => Err(AdmissionError::Malformed),
             };
@@ -203,8 +247,10 @@ impl<T: Transport> Gated<T> {
                 Ok(introduction) => reply.send(introduction).await,
                 // The dropped reply answers *busy*.
                 Err(AdmissionError::Undecided) => {}
-                Err(_) => {
-                    reply.send(gate.refusal_for(from.id)).await;
+                Err(cause) => {
+                    let address = PeerAddress::of(&from).address;
+                    gate.on_refusal("this node has refused a peer", cause, address);
+                    reply.send(gate.refusal_for(from.id, cause)).await;
                     // Closing the connection could lose a notice.
                     if gate.notice_for(from.id).is_empty() {
                         gate.disconnect(from.id);

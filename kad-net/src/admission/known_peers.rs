@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kad_core::{Access, NodeId};
 
 use super::Applicant;
@@ -19,13 +20,15 @@ pub struct PeerGuard(Arc<()>);
 pub(super) struct KnownPeer {
     pub(super) applicant: Applicant,
     pub(super) access: Access,
+    /// The tags with which it has proven the secret.
+    pub(super) tags: Bytes,
     pub(super) guard: PeerGuard,
     /// The logical clock at the last use.
     last_used: u64,
 }
 
 impl KnownPeer {
-    fn is_guarded(&self) -> bool {
+    pub(super) fn is_guarded(&self) -> bool {
         Arc::strong_count(&self.guard.0) > 1
     }
 }
@@ -68,11 +71,16 @@ impl KnownPeers {
         let peer = KnownPeer {
             applicant,
             access,
+            tags: Bytes::new(),
             guard: PeerGuard::default(),
             last_used: self.clock,
         };
         self.peers.insert(peer.applicant.id, peer);
         None
+    }
+
+    pub(super) fn retain(&mut self, keeps: impl Fn(&KnownPeer) -> bool) {
+        self.peers.retain(|_, peer| keeps(peer));
     }
 
     fn evict(&mut self) {

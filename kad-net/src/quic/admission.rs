@@ -1,6 +1,6 @@
 //! Applies the [gate](crate::admission) to connections: its exchange is their first requests.
 //!
-//! A node with a rule serves nothing else on a connection before it has admitted the peer, so a
+//! A node with a rule or a secret serves nothing else on a connection before it has admitted the peer, so a
 //! stranger holds only the permit of a handshake. The metadata is not in the TLS handshake, where
 //! the callee would present itself first. The exchange takes one round trip; the callers of this
 //! module bound its time.
@@ -26,9 +26,12 @@ pub(crate) async fn admit(
     let mut streams = Vec::new();
     let exchange = async {
         admission.gate.check_bans(peer)?;
+        if connection.side().is_server() {
+            admission.gate.check_caller(peer.address.ip())?;
+        }
         match connection.side() {
             Side::Client if admission.introduces() => call(state, connection, peer).await,
-            Side::Server if !admission.gate.has_rule() => Ok(()),
+            Side::Server if !admission.gate.needs_introduction() => Ok(()),
             // The peer introduces itself on the path of this connection.
             Side::Server if state.extension.is_carrier(connection) => {
                 admission.gate.admitted(peer.id).await;
@@ -50,7 +53,8 @@ pub(crate) async fn admit(
         QuicError::Busy | QuicError::Admission(AdmissionError::Undecided) => {
             connection.close(code::BUSY, b"");
         }
-        _ => admission.refuse(connection, peer),
+        QuicError::Admission(cause) => admission.refuse(connection, peer, cause),
+        _ => admission.refuse(connection, peer, AdmissionError::Excluded),
     }
     Err(error)
 }
@@ -62,7 +66,7 @@ async fn call(
 ) -> Result<(), QuicError> {
     let gate = state.admission.gate.clone();
     let waits = gate.introduces_first();
-    let mut recv = send_request(connection, gate.first_request()).await?;
+    let mut recv = send_request(connection, gate.first_request(peer.id)).await?;
     let judging = async move {
         let answer = recv
             .read_to_end(MAX_FRAME)
@@ -116,7 +120,7 @@ async fn answer(
         let Some(request) = read_introduce(recv).await else {
             break;
         };
-        let is_proof = matches!(request, Introduce::Proof(_));
+        let is_proof = matches!(request.message, Introduce::Proof(_));
         if is_proof && !is_first {
             break;
         }

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 
 use super::error::code;
-use crate::admission::{Gate, PeerAddress};
-use crate::wire::admission::{Introduce, MAX_FRAME};
+use crate::admission::{AdmissionError, Gate, PeerAddress};
+use crate::wire::admission::{Introduce, MAX_FRAME, Tagged};
 
 /// The gate of a QUIC transport.
 #[derive(Debug)]
@@ -43,7 +43,8 @@ impl ConnectionGate {
     pub(crate) async fn close_when_refused(&self, connection: &Connection, peer: PeerAddress) {
         self.refused(peer).await;
         tracing::debug!(peer = ?peer.id, address = %peer.address, "a connected peer is no longer admitted");
-        self.refuse(connection, peer);
+        let cause = self.gate.check_host(peer.address.ip()).err();
+        self.refuse(connection, peer, cause.unwrap_or(AdmissionError::Excluded));
     }
 
     /// Reads the reason with which a peer has closed a connection. Returns whether it is a refusal.
@@ -54,18 +55,26 @@ impl ConnectionGate {
             {
                 self.was_refused.store(true, Ordering::Relaxed);
                 self.gate.on_notice(&close.reason);
+                let cause = code::cause_of_refusal(close.error_code);
+                let address = connection.remote_address();
+                self.gate
+                    .on_refusal("a peer has refused this node", cause, address);
                 true
             }
             _ => false,
         }
     }
 
-    pub(super) fn refuse(&self, connection: &Connection, peer: PeerAddress) {
+    pub(super) fn refuse(&self, connection: &Connection, peer: PeerAddress, cause: AdmissionError) {
+        self.gate
+            .on_refusal("this node has refused a peer", cause, peer.address);
+
         let notice = self.gate.notice_for(peer.id);
-        let code = if notice.is_empty() {
-            code::NOT_ADMITTED
-        } else {
-            code::EXPELLED
+        let code = match cause {
+            _ if !notice.is_empty() => code::EXPELLED,
+            AdmissionError::OtherSecret => code::OTHER_SECRET,
+            AdmissionError::PublicAddress => code::PUBLIC_ADDRESS,
+            _ => code::NOT_ADMITTED,
         };
         connection.close(code, &notice);
     }
@@ -88,7 +97,7 @@ impl ConnectionGate {
     }
 }
 
-pub(super) async fn read_introduce(recv: &mut RecvStream) -> Option<Introduce> {
+pub(super) async fn read_introduce(recv: &mut RecvStream) -> Option<Tagged<Introduce>> {
     let frame = recv.read_to_end(MAX_FRAME).await.ok()?;
-    Introduce::decode(&frame.into()).ok()
+    Introduce::decode_tagged(&frame.into()).ok()
 }

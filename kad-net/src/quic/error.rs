@@ -140,7 +140,7 @@ impl QuicError {
         match error {
             ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
             ApplicationClosed(close) if code::is_refusal(close.error_code) => {
-                AdmissionError::Refused.into()
+                code::cause_of_refusal(close.error_code).into()
             }
             ApplicationClosed(close) if close.error_code == code::DUPLICATE_KEY => {
                 Self::lost("another running process uses the key of this node")
@@ -171,6 +171,8 @@ impl QuicError {
 pub(crate) mod code {
     use quinn::VarInt;
 
+    use crate::admission::AdmissionError;
+
     /// The request was cancelled.
     pub(crate) const CANCELLED: VarInt = VarInt::from_u32(0);
     /// Refused for now; a later attempt may succeed.
@@ -193,10 +195,23 @@ pub(crate) mod code {
     pub(crate) const EXPELLED: VarInt = VarInt::from_u32(9);
     /// Another process with the key of the peer is connected. The reason phrase is its proof.
     pub(crate) const DUPLICATE_KEY: VarInt = VarInt::from_u32(12);
+    /// The peer has not proven the secret of the network.
+    pub(crate) const OTHER_SECRET: VarInt = VarInt::from_u32(13);
+    /// The peer has a public address, and the network is trusted and has no secret.
+    pub(crate) const PUBLIC_ADDRESS: VarInt = VarInt::from_u32(14);
 
     /// Whether a connection was closed because its peer is not admitted.
     pub(crate) fn is_refusal(code: VarInt) -> bool {
-        [NOT_ADMITTED, EXPELLED].contains(&code)
+        [NOT_ADMITTED, EXPELLED, OTHER_SECRET, PUBLIC_ADDRESS].contains(&code)
+    }
+
+    /// The error of the node that a peer has refused with this code.
+    pub(crate) const fn cause_of_refusal(code: VarInt) -> AdmissionError {
+        match code {
+            OTHER_SECRET => AdmissionError::OtherSecret,
+            PUBLIC_ADDRESS => AdmissionError::PublicAddress,
+            _ => AdmissionError::Refused,
+        }
     }
 
     /// A code of a DHT connection or of its streams, for the log.
@@ -213,6 +228,8 @@ pub(crate) mod code {
             NOT_ADMITTED => "not admitted",
             EXPELLED => "expelled",
             DUPLICATE_KEY => "duplicate key",
+            OTHER_SECRET => "other secret",
+            PUBLIC_ADDRESS => "public address",
             _ => "unknown code",
         }
     }

@@ -15,6 +15,7 @@ mod open_store;
 mod recorded;
 mod shutdown;
 mod start;
+mod strangers;
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{RecordType, RecordTypeId, RecordTypes};
 use kad_core::{Config, Keypair, NetworkKind, Parameters};
-use kad_net::admission::GateConfig;
+use kad_net::admission::{GateConfig, Secret};
 use kad_net::quic::{DatagramSocket, QuicLimits};
 use kad_net::wire::Scope;
 use kad_store::store::PutRule;
@@ -73,14 +74,18 @@ impl<T> fmt::Debug for Opaque<T> {
 pub struct Builder {
     keypair: Option<Keypair>,
     network: String,
+    /// Whether `network` is a setting.
+    is_named: bool,
     closed_network: Option<ClosedNetwork>,
     /// The key of the standalone node that this node is, or joins.
     local_authority: Option<Keypair>,
     network_kind: Option<NetworkKind>,
     /// Whether `network_kind` is a setting, and neither recorded nor derived from addresses.
     is_kind_declared: bool,
-    /// Whether the node has bootstrap nodes, and has never met its network.
+    /// Whether the node has bootstrap nodes or uses discovery, and has never met its network.
     is_newcomer: bool,
+    is_daemon: bool,
+    is_behind_proxy: bool,
     /// At the start of the node, it is removed unless the node is standalone.
     standalone_key: Option<Keypair>,
     parameters: Parameters,
@@ -100,8 +105,10 @@ pub struct Builder {
     is_temporary: bool,
     pub(crate) promotion_delay: Option<std::time::Duration>,
     founders: Option<usize>,
-    /// Whether the previous start in the data directory was not standalone.
-    has_had_network: bool,
+    /// The kind of network of the previous start in the data directory; `None` if it was standalone.
+    recorded_kind: Option<NetworkKind>,
+    /// Whether the node has neither peers nor a past, and may have replaced the disk of a cluster's machine.
+    may_be_replacement: bool,
     types: RecordTypes,
     /// The id of a type that was added twice.
     duplicate_type: Option<RecordTypeId>,
@@ -109,6 +116,7 @@ pub struct Builder {
     validator: Option<Arc<GuardedValidator>>,
     deny_list: Option<DenyList>,
     gate: GateConfig,
+    secret: Option<Secret>,
     handlers: HandlerList,
     scope: Option<Scope>,
     max_subkeys: u32,
@@ -133,11 +141,14 @@ impl Default for Builder {
         Self {
             keypair: None,
             network: DEFAULT_NETWORK.to_owned(),
+            is_named: false,
             closed_network: None,
             local_authority: None,
             network_kind: None,
             is_kind_declared: false,
             is_newcomer: false,
+            is_daemon: false,
+            is_behind_proxy: false,
             standalone_key: None,
             parameters: Parameters::default(),
             chunk_replicas: None,
@@ -156,13 +167,15 @@ impl Default for Builder {
             is_temporary: false,
             promotion_delay: None,
             founders: None,
-            has_had_network: false,
+            recorded_kind: None,
+            may_be_replacement: false,
             types: RecordTypes::default(),
             duplicate_type: None,
             signers: Vec::new(),
             validator: None,
             deny_list: None,
             gate: GateConfig::default(),
+            secret: None,
             handlers: HandlerList::default(),
             scope: None,
             max_subkeys: Limits::default().max_subkeys,
@@ -183,8 +196,8 @@ impl Default for Builder {
 }
 
 impl Node {
-    /// A builder with the defaults: a memory store, any free port on all interfaces, the network
-    /// "nautilus".
+    /// A builder with the defaults: a memory store, and any free port. The node stays on loopback until
+    /// it is given the [name of a network](Builder::network).
     #[must_use]
     pub fn builder() -> Builder {
         Builder::default()
@@ -200,11 +213,12 @@ impl Builder {
         self
     }
 
-    /// The name of the network. Default [`DEFAULT_NETWORK`]. Give each deployment a name of its own:
-    /// two networks of one name merge for good once any node joins both.
+    /// The name of the network; nodes with different names never connect. Without a name, the node listens
+    /// on loopback in the network [`DEFAULT_NETWORK`], and refuses to start with any other address.
     #[must_use]
     pub fn network(mut self, name: impl Into<String>) -> Self {
         self.network = name.into();
+        self.is_named = !self.network.trim().is_empty();
         self
     }
 
@@ -220,13 +234,31 @@ impl Builder {
     /// addresses. In all other cases, and with [`spawn_with`](Self::spawn_with), the default is
     /// [`NetworkKind::Open`].
     ///
-    /// That default is only a guess of a node that joins: it adopts the kind of its bootstrap nodes. A
-    /// node that stores records adopts a trusted kind only from a private address, and with `spawn_with`
-    /// it adopts none. A joiner with another kind fails with [`QueryError::OtherNetworkKind`](crate::QueryError).
+    /// That default is only a guess of a node that joins: it adopts the kind of its bootstrap nodes, or of
+    /// the peers that mDNS finds. A node that stores records adopts a trusted kind only from a private
+    /// address or with a [secret](Self::secret), and with `spawn_with` it adopts none. A joiner with another kind fails with [`QueryError::OtherNetworkKind`](crate::QueryError).
     #[must_use]
     pub fn network_kind(mut self, kind: NetworkKind) -> Self {
         self.network_kind = Some(kind);
         self.is_kind_declared = true;
+        self
+    }
+
+    /// Takes the node for a server that is meant to stay. With private addresses and a disk, it founds a
+    /// cluster. With a public address, it founds nothing until it is given a kind of network.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn daemon_defaults(mut self) -> Self {
+        self.is_daemon = true;
+        self
+    }
+
+    /// Whether a proxy may give strangers private source addresses. A trusted network then needs a secret,
+    /// members or a rule for peers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn behind_proxy(mut self, is_behind_proxy: bool) -> Self {
+        self.is_behind_proxy = is_behind_proxy;
         self
     }
 

@@ -29,6 +29,20 @@ pub enum SpawnError {
     /// bootstrap node.
     #[error("port {0} cannot be used: peers at public addresses ignore ports below 1024")]
     SystemPort(u16),
+    /// The node would listen or join beyond loopback, and was given no [name](crate::Builder::network) for
+    /// its network.
+    #[error(
+        "beyond loopback a network needs a name; one that had no name so far is called \"nautilus\""
+    )]
+    NoNetworkName,
+    /// A daemon that may be behind a proxy, as in a container, would trust its peers without a secret.
+    #[error(
+        "a proxy may hide the addresses of strangers, so a cluster or a private network needs a secret"
+    )]
+    NoSecret,
+    /// A daemon with this public address would found a network, and was given no kind for it.
+    #[error("this node has the public address {0}, so its new network needs a kind")]
+    NoNetworkKind(std::net::IpAddr),
     /// The store could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -153,6 +167,9 @@ pub enum NodeError {
         "the local store could not lease it: the disk failed, or the store is overloaded; try again"
     )]
     NotLeased,
+    /// The node was started without a secret, so it has none to change.
+    #[error("this node was started without a secret; restart it with one")]
+    NoSecret,
     /// The TTL is below 1 s, or below 10 s for a record that is to be republished. No node has
     /// stored the record.
     #[error("the TTL must be at least {} s for this write", .min.as_secs())]
@@ -379,6 +396,9 @@ pub enum JoinError {
         /// The error of the first lookup; `None` if the node had no contact to ask.
         lookup: Option<QueryError>,
     },
+    /// The bootstrap nodes have refused this node for its secret or for its address.
+    #[error("this node is not admitted: {0}")]
+    Refused(kad_net::admission::AdmissionError),
     /// No node of the Mainline DHT has answered; with the entry points, or why their names cannot
     /// be resolved.
     #[error(

@@ -183,7 +183,9 @@ pub mod pairs {
 /// Contacts, bans, and the admission of peers: the types of [`Node::peers`].
 pub mod peers {
     pub use kad_core::{Access, BanTarget, MAX_BANS, ParseBanTargetError, Subnet, TooManyBans};
-    pub use kad_net::admission::{Applicant, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked};
+    pub use kad_net::admission::{
+        Applicant, InvalidSecret, MAX_METADATA, PeerRule, RULE_DEADLINE, Rechecked, Secret,
+    };
 
     pub use crate::node::{Ban, PeerInfo, Peers};
     pub use crate::peer::{PeerError, PeerErrorKind};

@@ -1,6 +1,7 @@
 """Starting a node, and attaching to a running node."""
 
 import asyncio
+import os
 import socket
 import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
@@ -41,13 +42,15 @@ class Opening:
         await self._node.close()
 
 
-def _any_port() -> list[str]:
+def _any_port(is_named: bool) -> list[str]:
+    """A node stays on loopback unless its network has a name."""
+    addresses = ["0.0.0.0:0", "[::]:0"] if is_named else ["127.0.0.1:0", "[::1]:0"]
     try:
         with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as probe:
             probe.bind(("::1", 0))
     except OSError:
-        return ["0.0.0.0:0"]
-    return ["0.0.0.0:0", "[::]:0"]
+        return addresses[:1]
+    return addresses
 
 
 class Node(Pairs, Records, Bans):
@@ -97,7 +100,7 @@ class Node(Pairs, Records, Bans):
             listen: UDP addresses such as "0.0.0.0:4000". By default port 4000 with `data`, or else any free port.
             bootstrap: Nodes of the network, as `HOST:PORT`. Without `data`, the node joins as a client, unless
                 `options` has `--mode=server`.
-            network: The name of the network.
+            network: The name of the network, which a node needs beyond loopback.
             join: The path of a join file from `kad-node member add`.
             options: Further flags of `kad-node run`, such as `["--max-storage", "5GB"]`.
 
@@ -110,7 +113,8 @@ class Node(Pairs, Records, Bans):
                 raise invalid("options must be a list", 'write options=["--max-storage", "5GB"]')
             if data == "":
                 raise invalid("data is an empty path", "give a directory, or None for a temporary node")
-            addresses = listen or (_any_port() if data is None and (bootstrap or network or join) else ())
+            is_named = bool(network or join or os.environ.get("KAD_NETWORK"))
+            addresses = listen or (_any_port(is_named) if data is None and (bootstrap or network or join) else ())
             arguments = flags(listen=addresses, bootstrap=bootstrap, network=network, join=join and Path(join))
             daemon = Daemon(None if data is None else Path(data).expanduser().absolute(), [*arguments, *options])
             try:

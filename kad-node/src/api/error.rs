@@ -172,6 +172,9 @@ impl From<NodeError> for Problem {
             NodeError::Query(QueryError::NoRoster) => problem(Code::NoPeers).with_hint(
                 "'kad-node status' says what the node waits for; all nodes need the same --network-kind",
             ),
+            NodeError::Query(QueryError::NoNetworkKind) => {
+                problem(Code::NoPeers).with_hint(NO_KIND_REMEDY)
+            }
             NodeError::Query(QueryError::OtherNetworkKind { .. }) => {
                 problem(Code::NoPeers).with_hint(OTHER_KIND_REMEDY)
             }
@@ -181,7 +184,7 @@ impl From<NodeError> for Problem {
             | NodeError::HandoverIncomplete(_)
             | NodeError::Stopped => problem(Code::Unavailable),
             NodeError::Query(QueryError::NotAdmitted) => problem(Code::NoAnswer).with_hint(
-                "ask the operators of the peers about their bans and their rule for peers",
+                "ask the operators of the peers about their secret, their bans and their rule for peers",
             ),
             NodeError::Query(QueryError::WrongClock) => {
                 problem(Code::Unavailable).with_hint(remedy(Reason::Clock))
@@ -196,7 +199,7 @@ impl From<NodeError> for Problem {
             NodeError::Record(RecordError::BadTtl) => {
                 problem(Code::NetworkLimit).with_hint(TTL_REMEDY)
             }
-            NodeError::TooManyBans(_) => problem(Code::Conflict),
+            NodeError::TooManyBans(_) | NodeError::NoSecret => problem(Code::Conflict),
             NodeError::TtlTooShort { .. } => problem(Code::NetworkLimit),
             NodeError::Denied(_) | NodeError::Record(RecordError::Denied) => problem(Code::Denied),
             NodeError::Record(_) => problem(Code::InvalidRecord),
@@ -323,6 +326,11 @@ pub(super) fn join_remedy(error: &JoinError) -> &'static str {
             lookup: Some(QueryError::OtherNetworkKind { .. }),
             ..
         } => OTHER_KIND_REMEDY,
+        JoinError::Unreachable {
+            lookup: Some(QueryError::NoNetworkKind),
+            ..
+        } => NO_KIND_REMEDY,
+        JoinError::Refused(_) => SECRET_REMEDY,
         JoinError::Unreachable { .. } => error
             .main_cause()
             .map_or(SILENCE_REMEDY, |cause| peer_remedy(&cause.kind)),
@@ -339,13 +347,19 @@ pub(super) fn join_remedy(error: &JoinError) -> &'static str {
     }
 }
 
+const NO_KIND_REMEDY: &str = "for your own servers, give each --network-kind cluster and the same \
+                              --network-secret-file; to let anybody join, give --network-kind open";
+
+pub(super) const SECRET_REMEDY: &str =
+    "give all nodes the same secret, with --network-secret-file FILE or in KAD_NETWORK_SECRET";
+
 const OTHER_KIND_REMEDY: &str = "give the kind of the network with --network-kind";
 
 const SILENCE_REMEDY: &str =
     "check that the bootstrap nodes are running, and that no firewall blocks UDP";
 
-const REFUSED_REMEDY: &str = "ask its operator about its bans and its rule for peers; a network of \
-                              members admits only nodes that run with --join FILE";
+const REFUSED_REMEDY: &str = "ask its operator about its secret, its bans and its rule for peers; a \
+                              network of members admits only nodes that run with --join FILE";
 
 /// The remedy for a bootstrap node that cannot be used. Only a missing answer suggests a firewall.
 fn peer_remedy(kind: &PeerErrorKind) -> &'static str {
@@ -372,6 +386,7 @@ fn peer_remedy(kind: &PeerErrorKind) -> &'static str {
                 }
                 (Some(QuicError::Admission(error)), _) | (_, Some(error)) => match error {
                     AdmissionError::Refused => REFUSED_REMEDY,
+                    AdmissionError::OtherSecret | AdmissionError::PublicAddress => SECRET_REMEDY,
                     _ => "check this node's deny list, its bans and its rule for peers",
                 },
                 _ => "try again later, or give another node with --bootstrap",

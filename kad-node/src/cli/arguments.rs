@@ -14,6 +14,7 @@ use crate::cli::config::{self, KindSetting, Settings, given_or};
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::{EXIT_USAGE, Failure};
 use crate::cli::parse::{parse_count, parse_parity};
+use crate::cli::secret;
 use crate::files::Parity;
 
 /// Selects a data directory.
@@ -33,9 +34,12 @@ pub(crate) struct NodeArgs {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct NetworkArgs {
-    /// Name of the network [default: nautilus]
+    /// Name of the network; needed beyond loopback
     #[arg(long, value_name = "NAME", env = "KAD_NETWORK", hide_env_values = true)]
     network: Option<String>,
+    /// File with the secret that all nodes must prove [default: KAD_NETWORK_SECRET]
+    #[arg(long, value_name = "FILE")]
+    network_secret_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
 }
@@ -62,8 +66,8 @@ pub(crate) struct JoinArgs {
     /// Do not use mDNS
     #[arg(long)]
     no_mdns: bool,
-    /// Kind of network [default: cluster for members; private at
-    /// private addresses, with a network name, a bootstrap node or a listening address; else open]
+    /// Kind of network [default: that of the bootstrap nodes; a first node at private addresses founds a
+    /// cluster]
     #[arg(long, value_enum, value_name = "KIND", hide_possible_values = true)]
     pub(crate) network_kind: Option<KindSetting>,
     /// Use private addresses that peers at public addresses return; such peers can then direct
@@ -177,6 +181,11 @@ impl NetworkArgs {
 
     fn apply(&self, settings: &mut Settings) {
         settings.network = self.network.clone().or_else(|| settings.network.take());
+        if self.network_secret_file.is_some() || secret::is_in_environment() {
+            settings
+                .network_secret_file
+                .clone_from(&self.network_secret_file);
+        }
     }
 }
 
@@ -197,6 +206,8 @@ impl JoinArgs {
     pub(crate) const fn startup_flag(&self) -> Option<&'static str> {
         if self.no_mdns {
             Some("--no-mdns")
+        } else if self.network.network_secret_file.is_some() {
+            Some("--network-secret-file")
         } else if self.network_kind.is_some() {
             Some("--network-kind")
         } else if self.allow_private_addresses {

@@ -25,6 +25,7 @@ use crate::cli::daemon;
 use crate::cli::failure::Failure;
 use crate::cli::hints;
 use crate::cli::log::LogFormat;
+use crate::cli::secret;
 use crate::files::Parity;
 use crate::members::JoinFile;
 use crate::net::{Mdns, Scope};
@@ -65,6 +66,8 @@ pub(crate) struct Settings {
     #[serde(skip_serializing)]
     pub(crate) join: Option<PathBuf>,
     pub(crate) network_kind: Option<KindSetting>,
+    pub(crate) network_secret_file: Option<PathBuf>,
+    pub(crate) requires_network_secret: bool,
     pub(crate) replication_factor: Option<usize>,
     founders: Option<usize>,
     #[serde(
@@ -148,6 +151,8 @@ impl Default for Settings {
             network: None,
             join: None,
             network_kind: None,
+            network_secret_file: None,
+            requires_network_secret: false,
             replication_factor: None,
             founders: None,
             parity: None,
@@ -456,7 +461,6 @@ impl Settings {
         }
         let core = self.core();
         let mut builder = daemon::builder()
-            .network(self.network())
             .parameters(self.parameters)
             .chunk_replicas(core.chunk_replicas)
             .stores(core.stores)
@@ -468,8 +472,15 @@ impl Settings {
             })
             .quic_limits(self.quic())
             .max_subkeys(self.limits.providers_per_key);
+        if let Some(name) = &self.network {
+            builder = builder.network(name);
+        }
         if let Some(kind) = self.network_kind {
             builder = builder.network_kind(kind.into());
+        }
+        let secret_file = self.network_secret_file.as_deref();
+        if let Some(secret) = secret::load(secret_file, self.requires_network_secret)? {
+            builder = builder.secret(secret);
         }
         if let Some(count) = self.founders {
             builder = builder.founders(count);

@@ -102,7 +102,7 @@ async fn ping_member(client: &Client, target: Target) -> CommandResult {
 
 async fn ping(node: &AppNode, peer: &Peer) -> CommandResult {
     // The handshake comes first, so that the ping takes one round trip.
-    let hint = "check the address, that the node is running, and that --network is the same; a \
+    let hint = "check the address, that the node is running, and that --network and the secret are the same; a \
                 member answers only members";
     let contact = node
         .peers()

@@ -6,11 +6,11 @@ mod custom;
 mod dht_gateway;
 mod listeners;
 mod parent;
+mod reload;
 mod shutdown;
 mod systemd;
 
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, process};
@@ -18,8 +18,8 @@ use std::{env, process};
 use futures::FutureExt as _;
 use kad_core::ErrorChain;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use tokio::signal::unix::{Signal, SignalKind};
-use tokio::task::{self, JoinSet, spawn_blocking};
+use tokio::signal::unix::SignalKind;
+use tokio::task::{self, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use self::announce::announce;
@@ -39,7 +39,7 @@ use crate::cli::output::{CommandResult, Output};
 use crate::cli::saved_settings::{self, SavedSettings};
 use crate::cli::signals::{Signals, catch_signal};
 use crate::cli::{daemon, member, own_node};
-use crate::local_store::{Backend, DenyList};
+use crate::local_store::Backend;
 use crate::{AppNode, JoinError, SpawnError};
 
 /// Open files for four listeners with 2,048 connections each, the store and tunnels. macOS allows
@@ -96,7 +96,9 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let node = signals.interruptible(spawning).await?;
     drop(starting);
 
-    if node.diagnostics().network_kind() == crate::NetworkKind::Open {
+    if node.diagnostics().network_kind() == crate::NetworkKind::Open
+        && !settings.requires_network_secret
+    {
         tracing::warn!(
             "the network is open, so any stranger may overwrite or delete key-value pairs; use signed \
              records ('kad-node record put'), admit only members ('kad-node member init NAME'), or \
@@ -113,7 +115,12 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     let addresses = listeners.serve(&api, settings, &mut tasks);
     tasks.spawn(systemd::report_running(node.clone().into()));
     tasks.spawn(watch_joining(node.clone()));
-    tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
+    tasks.spawn(reload::on_hangup(
+        node.clone(),
+        settings.deny.clone(),
+        settings.network_secret_file.clone(),
+        hangup,
+    ));
     let first_lines = tokio::spawn(print(announce(&node, settings, data, addresses)));
 
     let stop = async {
@@ -343,34 +350,6 @@ async fn watch_joining(node: AppNode) {
     let joined = node.joined().await;
     if joined == Err(JoinError::NoBootstrapNodes) {
         tracing::info!("no other node is known yet: waiting for connections");
-    }
-}
-
-/// Reloads the deny list on SIGHUP. An invalid file changes nothing.
-async fn reload(node: AppNode, deny: Option<PathBuf>, mut hangup: Signal) {
-    while hangup.recv().await.is_some() {
-        let Some(path) = deny.clone() else {
-            tracing::info!(
-                "SIGHUP: there is no deny list to reload; restart the node to change other settings"
-            );
-            continue;
-        };
-        let read = spawn_blocking(move || DenyList::read(&path)).await;
-        let list = match read.expect("reading a deny list does not panic") {
-            Ok(list) => list,
-            Err(error) => {
-                tracing::warn!("{}; the previous list stays in effect", ErrorChain(&error));
-                continue;
-            }
-        };
-        let entries = list.len();
-        match node.local_store().set_deny_list(list).await {
-            Ok(removed) => tracing::info!(entries, removed, "the deny list was reloaded"),
-            Err(error) => {
-                tracing::error!(entries, error = %ErrorChain(&error), "the deny list is in effect, but denied \
-                    records may still be on the disk");
-            }
-        }
     }
 }
 

@@ -15,6 +15,7 @@ use crate::cli::config::keys::{Keys, is_part_of};
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
 use crate::cli::hints;
+use crate::cli::secret;
 use crate::members::JoinFile;
 use crate::unstable::secrets;
 
@@ -253,6 +254,10 @@ impl SavedSettings {
         settings.parameters = saved.parameters;
         settings.parity = settings.parity.or(saved.parity);
         settings.network_kind = saved.network_kind;
+        if settings.network_secret_file.is_none() && !secret::is_in_environment() {
+            settings.network_secret_file = saved.network_secret_file;
+        }
+        settings.requires_network_secret = saved.requires_network_secret;
         settings.allow_private_addresses |= saved.allow_private_addresses;
         if self.state.standalone {
             settings.standalone_key = read_standalone_key(data)?;

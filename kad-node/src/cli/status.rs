@@ -115,6 +115,9 @@ fn describe(status: &Status) -> String {
     text.field(
         "health",
         match health.health {
+            HealthState::Healthy if status.network_kind == NetworkKind::Open => {
+                "healthy: this node lacks no records; the replicas at strangers are not counted"
+            }
             HealthState::Healthy => "healthy",
             HealthState::Degraded if health.unreadable_pins > 0 => "degraded: unreadable files",
             HealthState::Degraded if health.only_here > 0 => "degraded: one replica",

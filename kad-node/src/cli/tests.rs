@@ -70,7 +70,7 @@ fn the_help_of_get_is_short() {
         .try_get_matches_from(["kad-node", "get", "--help"])
         .unwrap_err()
         .to_string();
-    assert!(help.lines().count() <= 38, "{help}");
+    assert!(help.lines().count() <= 39, "{help}");
 }
 
 #[test]

@@ -27,7 +27,10 @@ fn a_bootstrap_name_works_like_its_address() {
     );
     let data = ["second", "third"].map(|name| dir.path().join(name));
     let [mut second, mut third] = [0, 1].map(|n| {
-        let mut daemon = Daemon::start_at("0.0.0.0:0", &[&bootstrap, "--data", path(&data[n])]);
+        let mut daemon = Daemon::start_at(
+            "0.0.0.0:0",
+            &[&bootstrap, "--network=nautilus", "--data", path(&data[n])],
+        );
         daemon.wait_for_log("joined the network");
         daemon
     });
@@ -75,7 +78,7 @@ async fn publish(outer: UdpSocket, inner: SocketAddr) {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback aliases")]
 async fn peers_list_and_reach_a_node_at_its_external_address() {
     let dir = tempfile::tempdir().unwrap();
-    let mut first = Daemon::with_data(dir.path(), None);
+    let mut first = Daemon::start_in(dir.path(), &["--network-kind=private"]);
     let bootstrap = format!("--bootstrap={}", first.address);
     let mut published = Vec::new();
     for host in ["127.0.0.1", "127.0.0.2"] {

@@ -9,7 +9,7 @@ use crate::command::process::{Daemon, http, path, text};
 
 /// A server with a disk, and a second server with these options that has written a pair.
 fn two_servers(root: &Path, first: &[&str], second: &[&str]) -> [Daemon; 2] {
-    let options = [&["--network=handover"], first].concat();
+    let options = [&["--network=handover", "--network-kind=private"], first].concat();
     let mut lasting = Daemon::start_in(&root.join("first"), &options);
     let bootstrap = lasting.bootstrap();
     let options = [&["--network=handover", "--mode=server", &bootstrap], second].concat();

@@ -195,7 +195,13 @@ fn a_used_directory_without_its_store_starts_only_on_request() {
 fn a_first_start_that_has_ended_halfway_starts_again() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path();
-    let unbound = ["run", "--data", path(data), "--listen=192.0.2.7:4000"];
+    let unbound = [
+        "run",
+        "--data",
+        path(data),
+        "--network=shop",
+        "--listen=192.0.2.7:4000",
+    ];
     // A start writes its defaults, creates its store, and saves its key.
     for steps in 1..=3 {
         finish(kad_node().args(unbound)).failure(2);

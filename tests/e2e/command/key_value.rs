@@ -166,7 +166,7 @@ fn one_of_two_daemons_works_after_ctrl_c_of_the_other_and_needs_a_quorum_of_1_af
         (1, Signal::SIGKILL),
     ] {
         let root = tempfile::tempdir().unwrap();
-        let first = Daemon::with_data(&root.path().join("one"), None);
+        let first = Daemon::start_in(&root.path().join("one"), &["--network-kind=private"]);
         let second = Daemon::with_data(&root.path().join("two"), Some(&first));
         second.run(&["status", "--wait"]).text();
         second.run(&["put", "city", "Paris"]).text();
@@ -210,7 +210,7 @@ fn replace_each_daemon(times: usize) {
     let network = format!("--network=replaced-{times}");
     let start = |number: usize, known: Option<&Daemon>| {
         let bootstrap = known.map(Daemon::bootstrap);
-        let mut arguments = vec![network.as_str()];
+        let mut arguments = vec![network.as_str(), "--network-kind=private"];
         arguments.extend(bootstrap.as_deref());
         Daemon::start_in(&root.path().join(number.to_string()), &arguments)
     };

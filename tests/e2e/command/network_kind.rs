@@ -1,6 +1,7 @@
 //! The kind of network, standalone nodes, and the setting for space.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::path::Path;
 
 use nix::sys::signal::Signal;
@@ -32,11 +33,81 @@ fn the_kind_of_network_is_recorded_and_only_the_setting_changes_it() {
         let _daemon = Daemon::start(&[&["--data", path(&data)], options].concat());
         text(&status(&data)["network_kind"])
     };
-    assert_eq!(kind(&[]), "private", "it has a private listening address");
-    assert_eq!(kind(&["--bootstrap", "192.0.2.7:4000"]), "private");
+    assert_eq!(kind(&[]), "cluster", "it has a private listening address");
+    assert_eq!(kind(&["--bootstrap", "192.0.2.7:4000"]), "cluster");
     assert_eq!(kind(&["--network-kind", "open"]), "open");
     assert_eq!(kind(&[]), "open");
     assert_eq!(kind(&["--config", path(&config)]), "cluster");
+}
+
+#[test]
+fn three_daemons_without_options_keep_their_pairs_when_the_first_is_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut first = Daemon::with_data(&dir.path().join("a"), None);
+    let [b, c] = ["b", "c"].map(|name| Daemon::with_data(&dir.path().join(name), Some(&first)));
+    b.wait_for_voters(&[&first.id, &b.id, &c.id]);
+
+    let stored = run(&["put", "city", "Paris", "--json", &c.bootstrap()]).json();
+    assert_eq!(stored["expires"], Value::Null, "{stored}");
+    first.kill();
+    assert_eq!(b.run(&["get", "city"]).text().trim(), "Paris");
+}
+
+#[test]
+fn founders_that_list_each_other_found_a_cluster_unless_one_has_no_disk() {
+    for (disks, kind) in [(2, "cluster"), (1, "private")] {
+        let dir = tempfile::tempdir().unwrap();
+        let data = |number: usize| dir.path().join(number.to_string());
+        let addresses = [0, 1].map(|_| {
+            let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+            socket.local_addr().unwrap().to_string()
+        });
+        let bootstrap = format!("--bootstrap={}", addresses.join(","));
+        let founders = [0, 1].map(|number| {
+            let mut options = vec![bootstrap.clone()];
+            options.extend((number < disks).then(|| format!("--data={}", data(number).display())));
+            Daemon::start_at(&addresses[number], &options)
+        });
+
+        let joiner = Daemon::with_data(&data(2), Some(&founders[1]));
+        until("a put succeeds", || {
+            joiner.run(&["put", "city", "Paris"]).status.success()
+        });
+        for number in [0, 2] {
+            assert_eq!(status(&data(number))["network_kind"], kind);
+        }
+        let found = run(&["get", "city", &founders[1].bootstrap()]).text();
+        assert_eq!(found.trim(), "Paris");
+    }
+}
+
+#[test]
+fn a_private_network_becomes_a_cluster_with_all_its_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = |kind: &str| {
+        let kind = format!("--network-kind={kind}");
+        let first = Daemon::start_in(&dir.path().join("a"), &[&kind]);
+        let [b, c] = ["b", "c"]
+            .map(|name| Daemon::start_in(&dir.path().join(name), &[&kind, &first.bootstrap()]));
+        [first, b, c]
+    };
+
+    let nodes = start("private");
+    for (number, node) in nodes.iter().enumerate() {
+        node.run(&["status", "--wait"]).text();
+        node.run(&["put", &number.to_string(), "value"]).text();
+    }
+    // Each node forgets the nodes that have stopped before it.
+    for node in nodes.into_iter().rev() {
+        node.stop(Signal::SIGTERM);
+    }
+
+    let [mut first, b, c] = start("cluster");
+    b.wait_for_voters(&[&first.id, &b.id, &c.id]);
+    first.kill();
+    for key in ["0", "1", "2"] {
+        assert_eq!(c.run(&["get", key]).text().trim(), "value");
+    }
 }
 
 #[test]
@@ -92,7 +163,7 @@ fn a_node_without_a_network_serves_only_its_own_commands_until_it_gets_one() {
     let mut member = Daemon::with_data(dir.path(), None);
     let second = Daemon::start(&["--bootstrap", &member.address]);
     member.wait_for_contact(&second.id);
-    assert_eq!(status(dir.path())["network_kind"], "private");
+    assert_eq!(status(dir.path())["network_kind"], "cluster");
     assert_eq!(
         run(&["file", "get", &key, "--bootstrap", &second.address]).stdout,
         b"hello"

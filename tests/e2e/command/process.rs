@@ -56,6 +56,7 @@ pub(crate) fn prepared(mut command: Command) -> Command {
         // No command may use the default directory in the user's home.
         .env("KAD_DATA", "")
         .env_remove("KAD_NETWORK")
+        .env_remove("KAD_NETWORK_SECRET")
         .env_remove("RUST_LOG")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

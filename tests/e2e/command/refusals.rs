@@ -156,7 +156,13 @@ fn a_missing_or_unresolvable_bootstrap_node_is_reported() {
         &["no bootstrap node is known", "--bootstrap", "KAD_BOOTSTRAP"],
     );
     refused(
-        &["lookup", KEY, "--bootstrap", "nowhere.invalid:1"],
+        &[
+            "lookup",
+            KEY,
+            "--network=shop",
+            "--bootstrap",
+            "nowhere.invalid:1",
+        ],
         &["nowhere.invalid", "resolved"],
     );
 }

@@ -97,7 +97,7 @@ fn replication_factor_and_parity_are_settings_of_the_network_and_only_parity_cha
     let put = |settings: &[&str], options: &[&str]| -> Value {
         let directory = tempfile::tempdir().unwrap();
         let data = ["--data", path(directory.path())];
-        let mut first = Daemon::start(&[settings, &data].concat());
+        let mut first = Daemon::start(&[settings, &data, &["--network-kind=private"]].concat());
         let others =
             [(); 3].map(|()| Daemon::start(&[settings, &["--bootstrap", &first.address]].concat()));
         others

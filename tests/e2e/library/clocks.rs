@@ -417,17 +417,19 @@ fn a_postdated_version_with_a_ttl_that_no_peer_took_erases_no_write() {
     for kind in [NetworkKind::Cluster, NetworkKind::Private] {
         testing::run(9, async |network| {
             let nodes = start(&network, 3, Node::builder().network_kind(kind)).await;
-            let put = nodes[0].put("earlier", "right");
-            put.wait_for_all().await.unwrap();
+            let pairs = [("earlier", "old"), ("ended", "old")];
+            nodes[0].put_many(pairs).wait_for_all().await.unwrap();
 
             network.partition(&nodes[..1]);
             network.set_clock_offset(&nodes[0], 7200);
-            for key in ["earlier", "later"] {
+            for key in ["earlier", "later", "ended"] {
                 let put = nodes[0].put(key, "wrong").ttl(DAY);
                 put.quorum(1).await.unwrap();
             }
             network.set_clock_offset(&nodes[0], 0);
-            nodes[1].put("later", "right").await.unwrap();
+            for key in ["earlier", "later"] {
+                nodes[1].put(key, "right").await.unwrap();
+            }
             network.sleep(15 * MINUTE).await;
             network.heal();
             network.sleep(5 * MINUTE).await;
@@ -437,6 +439,101 @@ fn a_postdated_version_with_a_ttl_that_no_peer_took_erases_no_write() {
                 let value = value_of(&nodes[0], key).await;
                 assert_eq!(value.unwrap(), "right", "{kind}: {key}");
             }
+            assert_eq!(value_of(&nodes[1], "ended").await, None, "{kind}");
+        });
+    }
+}
+
+#[test]
+fn a_permanent_pair_that_a_node_wrote_alone_with_a_clock_ahead_erases_no_later_write() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Private] {
+        testing::run(9, async |network| {
+            let nodes = start(&network, 3, Node::builder().network_kind(kind)).await;
+            nodes[0].put("earlier", "old").wait_for_all().await.unwrap();
+
+            network.partition(&nodes[..1]);
+            network.set_clock_offset(&nodes[0], 7200);
+            for value in ["first", "alone"] {
+                for key in ["earlier", "later", "new"] {
+                    nodes[0].put(key, value).quorum(1).await.unwrap();
+                }
+            }
+            nodes[0].delete("later deleted").quorum(1).await.unwrap();
+            network.set_clock_offset(&nodes[0], 0);
+            for key in ["later", "later deleted"] {
+                nodes[1].put(key, "quorum").await.unwrap();
+            }
+            network.sleep(15 * MINUTE).await;
+            network.heal();
+            network.sleep(5 * MINUTE).await;
+
+            pass(&network, 9 * DAY).await;
+            for (key, expected) in [
+                ("earlier", "alone"),
+                ("new", "alone"),
+                ("later", "quorum"),
+                ("later deleted", "quorum"),
+            ] {
+                let value = value_of(&nodes[0], key).await;
+                assert_eq!(value.unwrap(), expected, "{kind}: {key}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_permanent_write_outbids_a_postdated_version_that_an_absent_holder_keeps() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Private] {
+        testing::run(14, async |network| {
+            let nodes = start(&network, 3, Node::builder().network_kind(kind)).await;
+            let set_clocks = async |offset| {
+                for node in &nodes {
+                    network.set_clock_offset(node, offset);
+                }
+                network.sleep(MINUTE / 2).await;
+            };
+            set_clocks(3600).await;
+            for key in ["replaced", "deleted"] {
+                let put = nodes[2].put(key, "old").ttl(DAY);
+                put.wait_for_all().await.unwrap();
+            }
+            network.crash(&nodes[2]).await;
+            set_clocks(0).await;
+            nodes[0].put("replaced", "new").await.unwrap();
+            nodes[0].delete("deleted").await.unwrap();
+
+            network.sleep(70 * MINUTE).await;
+            let returned = network.restart(&nodes[2]).await.unwrap();
+            for time in [MINUTE, 9 * DAY] {
+                pass(&network, time).await;
+                assert_eq!(value_of(&returned, "replaced").await.unwrap(), "new");
+                assert_eq!(value_of(&returned, "deleted").await, None, "{kind}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_postdated_version_with_a_ttl_does_not_give_way_to_the_permanent_pair_that_it_has_replaced() {
+    for kind in [NetworkKind::Cluster, NetworkKind::Private] {
+        testing::run(15, async |network| {
+            let nodes = start(&network, 3, Node::builder().network_kind(kind)).await;
+            nodes[0].put("key", "old").wait_for_all().await.unwrap();
+            for offset in [30 * 86_400, 0] {
+                for node in &nodes[..2] {
+                    network.set_clock_offset(node, offset);
+                }
+                network.sleep(MINUTE / 2).await;
+                if offset != 0 {
+                    nodes[0].put("key", "new").ttl(HOUR).await.unwrap();
+                }
+            }
+
+            repair(&nodes).await;
+            network.sleep(5 * MINUTE).await;
+            assert_names_clock(nodes[2].get("key").await);
+            pass(&network, 40 * DAY).await;
+            assert_eq!(value_of(&nodes[2], "key").await, None, "{kind}");
         });
     }
 }

@@ -39,8 +39,12 @@ fn every_default_matches_its_documented_value() {
         "environment",
         "closed_network",
         "is_kind_declared",
-        "has_had_network",
+        "recorded_kind",
+        "may_be_replacement",
         "is_newcomer",
+        "is_daemon",
+        "is_behind_proxy",
+        "is_named",
         "applications",
     ] {
         settings.remove(&format!("Builder.{internal}"));

@@ -164,3 +164,24 @@ fn a_node_is_found_again_after_a_copy_with_its_key_has_stopped_and_after_it_has_
         }
     });
 }
+
+#[test]
+fn a_small_open_network_is_whole_again_seconds_after_a_partition() {
+    for seconds in [20, 45, 100] {
+        testing::run(seconds, async |network| {
+            let nodes = network.start_many(4, Node::builder()).await.unwrap();
+            network.sleep(MINUTE).await;
+            network.partition(&nodes[..2]);
+            let began = network.elapsed();
+            while network.elapsed() - began < Duration::from_secs(seconds) {
+                let _ = tokio::join!(nodes[0].put("a", "1"), nodes[2].put("c", "1"));
+                network.sleep(Duration::from_secs(1)).await;
+            }
+
+            network.heal();
+            network.sleep(Duration::from_secs(12)).await;
+            nodes[0].put("key", "value").await.unwrap();
+            assert!(nodes[2].get("key").await.unwrap().is_some(), "{seconds}");
+        });
+    }
+}

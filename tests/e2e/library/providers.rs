@@ -240,7 +240,9 @@ async fn over_quic_a_node_announces_the_address_at_which_others_see_it() {
     let mut nodes: Vec<Node> = Vec::new();
     for _ in 0..3 {
         // On every interface, so that the node itself cannot know which address others reach.
-        let mut builder = Node::builder().listen("0.0.0.0:0".parse().unwrap());
+        let mut builder = Node::builder()
+            .network("test")
+            .listen("0.0.0.0:0".parse().unwrap());
         if let Some(first) = nodes.first() {
             let port = first.local().address.sockets()[0].port();
             builder = builder.bootstrap(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));

@@ -441,6 +441,7 @@ async fn a_node_without_a_data_directory_finds_its_peers_pins_and_kind_of_networ
 
     // Without the recorded kind, a public address would make the network open.
     let node = on(&database)
+        .network(kad_node::DEFAULT_NETWORK)
         .external_address("8.8.8.8:4000".parse::<kad_node::Peer>().unwrap())
         .spawn_app()
         .await

@@ -111,3 +111,22 @@ fn a_watch_without_its_quorum_reports_a_value_only_on_request() {
         });
     }
 }
+
+#[test]
+fn a_version_that_one_reader_of_a_cluster_has_seen_is_at_a_quorum() {
+    testing::run(9, async |network| {
+        let cluster = Node::builder().network_kind(kad_node::NetworkKind::Cluster);
+        let mut nodes = super::quorums::start(&network, 5, cluster).await;
+        nodes[0].put("key", "old").wait_for_all().await.unwrap();
+        network.partition(&nodes[..1]);
+        nodes[0].put("key", "new").quorum(1).await.unwrap();
+
+        // The first read has the only replica in its quorum, and its node stops as soon as it returns.
+        network.partition(&nodes[..3]);
+        assert_eq!(nodes[0].get("key").await.unwrap().unwrap().value, "new");
+        network.partition(&nodes[2..]);
+        network.crash(&nodes[0]).await;
+        let reader = nodes.pop().unwrap();
+        assert_eq!(reader.get("key").await.unwrap().unwrap().value, "new");
+    });
+}

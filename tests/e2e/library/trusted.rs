@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use kad_core::Kind;
 use kad_core::record::KeyValueVersion;
 use kad_node::pairs::PairsError;
 use kad_node::{
@@ -145,10 +144,18 @@ fn a_private_network_frees_the_space_of_ended_ttls_and_drops_tombstones_on_reque
         let dropped = nodes[3].pairs().drop_tombstones(DAY).await.unwrap();
         assert_eq!(dropped.nodes, 30);
         assert!(dropped.replicas >= 30, "{dropped:?}");
+
+        // After a jump of its clock, a node waits for an hour before it deletes expired records.
+        network.sleep(HOUR + 5 * MINUTE).await;
         for node in &nodes {
-            let pairs = node.local_store().records(Some(Kind::KeyValue));
-            let pairs: Vec<_> = pairs.try_collect().await.unwrap();
-            assert!(pairs.is_empty(), "{pairs:?}");
+            let records: Vec<_> = node
+                .local_store()
+                .records(None)
+                .try_collect()
+                .await
+                .unwrap();
+            let storage = node.diagnostics().stats().await.unwrap().storage;
+            assert_eq!(storage.counted_bytes, 0, "{records:?} {storage:?}");
         }
     });
 

@@ -138,6 +138,22 @@ fn writes_with_other_options_are_not_merged_and_fail_unsent_after_a_minute() {
 }
 
 #[test]
+fn waiting_writes_of_one_key_do_not_stall_other_keys() {
+    testing::run(9, async |network| {
+        let nodes = start(&network, 3, Node::builder()).await;
+        let put = |number: u32| nodes[0].put("hot", "value").ttl(HOUR + number * SECOND);
+        let began = network.elapsed();
+        let other = async {
+            network.sleep(SECOND).await;
+            nodes[0].put("other", "value").await.unwrap();
+            assert!(network.elapsed() - began < 3 * SECOND);
+        };
+        tokio::join!(join_all((0..900).map(put)), other);
+        assert!(network.elapsed() - began < 65 * SECOND);
+    });
+}
+
+#[test]
 fn a_merged_write_is_sent_after_all_if_its_successor_is_cancelled_or_refused() {
     testing::run(5, async |network| {
         let validator = Rule(|entry, _| match &entry.value[..] {

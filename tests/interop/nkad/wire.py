@@ -48,6 +48,8 @@ MAX_ROSTER_BYTES = 192 * 1024
 MAX_MACHINES = 255
 
 EXTENSION_PEER_RECORD = 1
+EXTENSION_TAGS = 1
+MAX_TAG_BYTES = 4 * 32
 EXTENSION_EXTERNAL_ADDRESS = 2
 EXTENSION_SOFTWARE_VERSION = 3
 
@@ -915,7 +917,21 @@ class Called:
 
 
 @dataclass(frozen=True)
-class Introduce:
+class Tagged:
+    """A message whose sender may prove the secret of its network."""
+
+    tags: bytes = field(default=b"", kw_only=True)
+
+    @property
+    def extensions(self) -> dict[int, bytes]:
+        return {EXTENSION_TAGS: self.tags} if self.tags else {}
+
+    def with_extensions(self, known: dict[int, bytes]) -> Tagged:
+        return replace(self, tags=known.get(EXTENSION_TAGS, b"")[:MAX_TAG_BYTES])
+
+
+@dataclass(frozen=True)
+class Introduce(Tagged):
     """The metadata of a caller, or a proof in its place."""
 
     KIND: ClassVar[int] = 0x11
@@ -938,7 +954,7 @@ class Introduce:
 
 
 @dataclass(frozen=True)
-class Introduction:
+class Introduction(Tagged):
     KIND: ClassVar[int] = 0x91
     metadata: bytes
 

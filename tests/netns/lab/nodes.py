@@ -43,10 +43,12 @@ class PublicNetwork(Process):
 
 
 class Daemon(processes.Daemon):
-    """A daemon in the network of the laboratory."""
+    """A daemon in the network of the laboratory. A first node in its internet founds an open network by default."""
 
     def __init__(self, where: Namespace, bootstrap: list[str], *options: str, listen: str = "0.0.0.0:0") -> None:
         known = [word for peer in bootstrap for word in ("--bootstrap", peer)]
+        if not bootstrap and where.name.endswith("-pub") and "--network-kind" not in options:
+            options += ("--network-kind", "open")
         options = ("--network", NETWORK, "--listen", listen, "--reset=bootstrap", *known, *options)
         super().__init__(where, [program("kad-node")], *options, log="info")
         # With public addresses, nodes start in client mode.

@@ -104,6 +104,18 @@ impl Attempt {
         Ok(())
     }
 
+    /// The record of this attempt, which never expires, with another version.
+    pub(super) fn fallback(&self, version: u64) -> Result<Record, RecordError> {
+        let issued = self.record.issued().unwrap_or_default();
+        let rules = &self.writer.rules;
+        let ttl = match self.record.end() {
+            UnixTime::NEVER => Duration::MAX,
+            end => Duration::from_secs(end.secs_since(issued)),
+        };
+        self.draft
+            .sign(None, version, UnixTime::NEVER, ttl, rules, issued)
+    }
+
     /// The time until which holders must keep the next version.
     pub(super) fn kept_until(&self, now: UnixTime) -> UnixTime {
         let previous = self.previous.as_ref().map(|previous| previous.expiry());

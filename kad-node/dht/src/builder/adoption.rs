@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use kad_core::NetworkKind;
+use kad_net::admission::{Gate, PublicPeers};
 use tokio::sync::watch;
 
 use super::recorded::Recorded;
@@ -11,10 +12,22 @@ use crate::storage::Storage;
 use crate::storage::policy::Policy;
 use crate::storage::saved_state::{Document, SavedState};
 
+/// What a node does with peers at public addresses. A guess must not shut out the bootstrap node that
+/// would correct it.
+pub(super) const fn public_peers(kind: NetworkKind, is_guess: bool) -> PublicPeers {
+    match (kind.is_trusted(), is_guess) {
+        (false, _) => PublicPeers::Admitted,
+        (true, true) => PublicPeers::OnlyCalled,
+        (true, false) => PublicPeers::Refused,
+    }
+}
+
 /// The parts of a node that depend on the kind of its network.
 pub(super) struct Adoption {
     pub(super) initial_kind: NetworkKind,
     pub(super) kinds: watch::Receiver<NetworkKind>,
+    /// `None` if the transport has no real addresses.
+    pub(super) gate: Option<Gate>,
     pub(super) storage: Arc<Storage>,
     pub(super) policy: Arc<Policy>,
     /// The lock on the data directory must end with the node, not with this task.
@@ -30,6 +43,9 @@ impl Adoption {
         let mut is_trusted = self.initial_kind.is_trusted();
         while self.kinds.changed().await.is_ok() {
             let kind = *self.kinds.borrow_and_update();
+            if let Some(gate) = &self.gate {
+                gate.set_public_peers(public_peers(kind, false));
+            }
             self.record(kind).await;
 
             if std::mem::replace(&mut is_trusted, kind.is_trusted()) != is_trusted {

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use kad_core::routing::table::SubnetLimits;
-use kad_core::{Config, Contact, Kademlia, Keypair, Rules};
+use kad_core::{Config, Contact, Kademlia, Keypair, NetworkKind, Rules};
 use kad_net::Transport;
 use kad_net::admission::{Gate, Gated, RULE_DEADLINE};
 use kad_net::quic::QuicTransport;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 
 use super::Builder;
-use super::adoption::Adoption;
+use super::adoption::{Adoption, public_peers};
 use super::connectivity::Connectivity;
 use super::conversion::anonymous_writer;
 use super::open_store::{KeyOrigin, OpenStore};
@@ -128,10 +128,18 @@ impl Builder {
         let repair_bytes = Arc::new(AtomicU64::new(0));
         let subnet_stats = Arc::new(SubnetStats::default());
 
+        // Only the node's own UDP sockets show where a peer is.
+        let gate_of_udp = (quic.is_some() && self.socket.is_none()).then(|| gate.clone());
+        if let Some(gate) = &gate_of_udp {
+            let is_guess = config.adopts_network_kind && !config.knows_network_kind;
+            gate.set_public_peers(public_peers(config.network_kind, is_guess));
+        }
+
         if config.adopts_network_kind || !config.knows_network_kind {
             let adoption = Adoption {
                 initial_kind: config.network_kind,
                 kinds: network_kind.clone(),
+                gate: gate_of_udp,
                 storage: storage.clone(),
                 policy: policy.clone(),
                 saved: Arc::downgrade(&saved),
@@ -414,6 +422,9 @@ impl Builder {
         config.promotion_delay = delay.unwrap_or(config.promotion_delay);
         config.founders = self.founders.unwrap_or_else(|| self.default_founders());
 
+        config.has_secret = self.secret.is_some();
+        config.founds_open_network = !self.is_daemon || self.mainline.is_used();
+        config.was_private = self.recorded_kind == Some(NetworkKind::Private);
         config.table.subnets = SubnetLimits::of(config.network_kind);
         if self.gate.has_rule() {
             // The first request to a peer waits for the admission rules at both ends, so allow time

@@ -13,7 +13,8 @@ use super::Builder;
 use super::local_network::LocalNetwork;
 use crate::connectivity::duplicate::{self, Conflict};
 use crate::connectivity::join::{
-    BootstrapNodes, Joiner, ReachabilityCheck, greet_at_reassigned_addresses, wait_for_latecomers,
+    BootstrapNodes, Joiner, ReachabilityCheck, greet_at_reassigned_addresses, heal_after_losses,
+    wait_for_latecomers,
 };
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search};
@@ -102,6 +103,10 @@ impl Connectivity<'_> {
         let bootstrap_failed = None;
 
         let bootstrap = Arc::new(self.bootstrap_nodes());
+        if !bootstrap.peers.is_empty() {
+            let healing = heal_after_losses(events.resubscribe(), bootstrap.clone());
+            self.tasks.spawn("partitions", healing);
+        }
         let greeting =
             greet_at_reassigned_addresses(events, bootstrap.clone(), self.recent_contacts.clone());
         self.tasks.spawn("reassigned addresses", greeting);
@@ -112,6 +117,8 @@ impl Connectivity<'_> {
 
         let joiner = Joiner {
             asks_for_kind: !self.config.knows_network_kind,
+            may_be_replacement: self.builder.may_be_replacement,
+            started: tokio::time::Instant::now(),
             transport: self.transport.clone(),
             engine: self.engine.downgrade(),
             table_state: self.table_state.clone(),

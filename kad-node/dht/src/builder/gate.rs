@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::{Access, Keypair, NodeId};
-use kad_net::admission::{Applicant, Gate, GateConfig, PeerRule};
+use kad_net::admission::{Applicant, Gate, GateConfig, PeerRule, Secret};
 
 use super::Builder;
 use crate::SpawnError;
@@ -15,6 +15,18 @@ use crate::storage::saved_state::SavedState;
 const STANDALONE_CONTEXT: &str = "nautilus-kad 2026-12 standalone node";
 
 impl Builder {
+    /// The secret of the network. The node then admits only peers that prove it, at any address, and
+    /// never sends it. Default none: a private network or a cluster admits only peers at private addresses,
+    /// unless it has members or a [rule](Self::admit_peers).
+    ///
+    /// A secret costs one round trip for each new connection.
+    /// [`Peers::change_secret`](crate::peers::Peers::change_secret) replaces it in a running node.
+    #[must_use]
+    pub fn secret(mut self, secret: Secret) -> Self {
+        self.secret = Some(secret);
+        self
+    }
+
     /// What this node presents to its peers, such as a version, a role or a proof of stake: at most
     /// [`MAX_METADATA`](crate::peers::MAX_METADATA) bytes, 4 KiB. Default none.
     ///
@@ -80,6 +92,9 @@ impl Builder {
             (Some(network), _) => network.gate.clone(),
             (None, Some(key)) => Gate::new(id, standalone_config(key, id))?,
         };
+        if let (Some(secret), None) = (&self.secret, &self.local_authority) {
+            gate.require_secret(secret.clone());
+        }
         if let Some(list) = &self.deny_list {
             gate.set_listed_bans(list.bans());
         }

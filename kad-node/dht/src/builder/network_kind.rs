@@ -7,7 +7,7 @@ use kad_core::NetworkKind;
 use kad_core::wire::FIRST_USER_PORT;
 
 use super::bootstrap::{BootstrapAddresses, is_public};
-use super::{Builder, DEFAULT_LISTEN, DEFAULT_NETWORK, Mdns};
+use super::{Builder, Mdns};
 use crate::net::Scope;
 use crate::{ModePolicy, SpawnError};
 
@@ -19,7 +19,7 @@ impl Builder {
     fn has_named_network(&self) -> bool {
         let has_address =
             !self.peers.is_empty() || !self.listen.is_empty() || self.external_address.is_some();
-        self.network != DEFAULT_NETWORK || has_address
+        self.is_named || has_address
     }
 
     /// Whether any setting shows that the user wants peers. `contacts` are those of the last run;
@@ -33,6 +33,11 @@ impl Builder {
             || contacts.iter().any(|contact| !contact.ip().is_loopback())
     }
 
+    /// Whether the node finds its first peers without an address.
+    pub(super) fn has_only_discovery(&self) -> bool {
+        self.peers.is_empty() && (self.mdns == Mdns::Always || self.mainline.is_used())
+    }
+
     /// The kind of a network for which none is given or recorded. `contacts` are those of the last
     /// run, and `interfaces` the addresses of the machine.
     pub(super) fn default_network_kind(
@@ -40,34 +45,56 @@ impl Builder {
         bootstrap: &BootstrapAddresses,
         contacts: &[SocketAddr],
         interfaces: &[IpAddr],
-    ) -> NetworkKind {
+    ) -> Result<NetworkKind, SpawnError> {
+        let own = self.own_addresses(interfaces);
+        let is_listed = own.iter().any(|own| bootstrap.addresses.contains(own));
+        let founds = is_listed || self.peers.is_empty() && self.mdns != Mdns::Always;
+
+        // A joiner takes after its bootstrap nodes, and refuses strangers at its own public address.
+        let public = own.iter().find(|address| founds && is_public(address));
+        if let Some(address) = public.filter(|_| self.is_daemon && contacts.is_empty())
+            && !self.mainline.is_used()
+        {
+            return Err(SpawnError::NoNetworkKind(address.ip()));
+        }
+
+        let is_private = self.socket.is_none()
+            && public.is_none()
+            && !bootstrap.is_public
+            && !contacts.iter().any(is_public);
+        let has_disk = !self.is_temporary && (self.data.is_some() || self.store.0.is_some());
+        let is_server = self.is_daemon && self.mode != ModePolicy::Client;
+        Ok(if !is_private || !self.has_named_network() {
+            NetworkKind::Open
+        } else if is_server && has_disk && !self.has_only_discovery() {
+            NetworkKind::Cluster
+        } else {
+            NetworkKind::Private
+        })
+    }
+
+    /// The addresses at which peers reach this node.
+    fn own_addresses(&self, interfaces: &[IpAddr]) -> Vec<SocketAddr> {
+        let default = self.default_listen(self.default_port);
         let listen = match self.listen.as_slice() {
             // Peers send a client no records, so its interfaces do not matter.
             [] if self.mode == ModePolicy::Client => &[],
-            [] => &DEFAULT_LISTEN[..],
+            [] => &default[..],
             listen => listen,
         };
-        let is_exposed = |listen: &SocketAddr| {
-            let covered =
-                |ip: &&IpAddr| listen.ip().is_unspecified() && ip.is_ipv4() == listen.is_ipv4();
-            is_public(listen)
-                || interfaces
+
+        let mut own = Vec::from_iter(self.external_socket());
+        for listen in listen {
+            if listen.ip().is_unspecified() {
+                let covered = interfaces
                     .iter()
-                    .filter(covered)
-                    .any(|ip| is_public(&(*ip, 0).into()))
-        };
-        let is_private = self.socket.is_none()
-            && !bootstrap.is_public
-            && !contacts
-                .iter()
-                .chain(&self.external_socket())
-                .any(is_public)
-            && !listen.iter().any(is_exposed);
-        if is_private && self.has_named_network() {
-            NetworkKind::Private
-        } else {
-            NetworkKind::Open
+                    .filter(|ip| ip.is_ipv4() == listen.is_ipv4());
+                own.extend(covered.map(|ip| SocketAddr::new(*ip, listen.port())));
+            } else {
+                own.push(*listen);
+            }
         }
+        own
     }
 
     /// A DNS name and discovery yield only the nodes that are up, so a few empty nodes could take
@@ -77,9 +104,7 @@ impl Builder {
             .peers
             .iter()
             .any(|peer| peer.host.parse::<IpAddr>().is_err());
-        let has_discovery =
-            self.peers.is_empty() && (self.mdns == Mdns::Always || self.mainline.is_used());
-        if self.closed_network.is_none() && (has_name || has_discovery) {
+        if self.closed_network.is_none() && (has_name || self.has_only_discovery()) {
             DISCOVERED_FOUNDERS
         } else {
             1
@@ -137,7 +162,7 @@ pub(super) fn interfaces() -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use NetworkKind::{Open, Private};
+    use NetworkKind::{Cluster, Open, Private};
 
     use super::*;
 
@@ -147,7 +172,52 @@ mod tests {
 
     fn kind(builder: &Builder, interfaces: &[&str]) -> NetworkKind {
         let interfaces: Vec<_> = interfaces.iter().map(|ip| ip.parse().unwrap()).collect();
-        builder.default_network_kind(&BootstrapAddresses::default(), &[], &interfaces)
+        let bootstrap = BootstrapAddresses::default();
+        let kind = builder.default_network_kind(&bootstrap, &[], &interfaces);
+        kind.unwrap()
+    }
+
+    #[test]
+    fn a_daemon_with_private_addresses_and_a_disk_founds_a_cluster() {
+        let in_memory = || Builder::default().daemon_defaults().network("shop");
+        let daemon = || in_memory().data("node");
+        let lan = ["127.0.0.1", "192.168.1.7"];
+        assert_eq!(kind(&daemon(), &lan), Cluster);
+        assert_eq!(
+            kind(&daemon().bootstrap(at("192.168.1.8:4000")), &lan),
+            Cluster
+        );
+
+        assert_eq!(kind(&in_memory(), &lan), Private);
+        assert_eq!(kind(&daemon().temporary(true), &lan), Private);
+        assert_eq!(kind(&daemon().mdns(Mdns::Always), &lan), Private);
+        let library = Builder::default().network("shop").data("node");
+        assert_eq!(kind(&library, &lan), Private);
+    }
+
+    #[test]
+    fn a_daemon_with_a_public_address_founds_nothing() {
+        let choose = |peers: &[&str]| {
+            let addresses = Vec::from_iter(peers.iter().map(|peer| at(peer)));
+            let daemon = Builder::default().daemon_defaults().network("shop");
+            let daemon = daemon.default_port(4000);
+            let daemon = addresses.iter().copied().fold(daemon, Builder::bootstrap);
+            let bootstrap = BootstrapAddresses {
+                is_public: addresses.iter().any(is_public),
+                addresses,
+                is_incomplete: false,
+            };
+            daemon.default_network_kind(&bootstrap, &[], &[[8, 8, 8, 8].into()])
+        };
+        for founder in [&[][..], &["8.8.4.4:4000", "8.8.8.8:4000"]] {
+            let refused = choose(founder);
+            assert!(
+                matches!(refused, Err(SpawnError::NoNetworkKind(_))),
+                "{refused:?}"
+            );
+        }
+        assert_eq!(choose(&["8.8.4.4:4000", "8.8.8.8:4001"]).unwrap(), Open);
+        assert_eq!(choose(&["10.0.0.1:4000"]).unwrap(), Private);
     }
 
     #[test]
@@ -219,10 +289,9 @@ mod tests {
             is_public: true,
             ..BootstrapAddresses::default()
         };
-        assert_eq!(named().default_network_kind(&public, &[], &[]), Open);
-        assert_eq!(
-            named().default_network_kind(&private, &[at("8.8.8.8:4000")], &[]),
-            Open
-        );
+        for (bootstrap, contacts) in [(public, &[][..]), (private, &[at("8.8.8.8:4000")])] {
+            let kind = named().default_network_kind(&bootstrap, contacts, &[]);
+            assert_eq!(kind.unwrap(), Open);
+        }
     }
 }

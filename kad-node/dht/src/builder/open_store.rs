@@ -87,7 +87,7 @@ impl Builder {
         // claimed.
         let config = self.core_config(Mode::Server)?;
         // A node that has merely lost its settings must not leave its named network.
-        let is_in_network = self.standalone_key.is_none() || self.has_had_network;
+        let is_in_network = self.standalone_key.is_none() || self.recorded_kind.is_some();
         let network = is_in_network.then(|| self.network_id());
         let node = (!matches!(key_origin, KeyOrigin::Ephemeral)).then(|| keypair.node_id());
         let identity = Identity { node, network };

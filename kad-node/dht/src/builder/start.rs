@@ -17,7 +17,7 @@ use super::local_network::{Mdns, is_loopback};
 use super::mainline::MainlineSettings;
 use super::open_store::KeyOrigin;
 use super::recorded::Recorded;
-use super::{Builder, DEFAULT_LISTEN, missing_store, network_kind};
+use super::{Builder, missing_store, network_kind};
 use crate::connectivity::mode::Reachability;
 use crate::connectivity::saved_contacts;
 use crate::node::Applications;
@@ -136,23 +136,30 @@ impl Builder {
             bootstrap.is_incomplete |= address.socket().is_none();
         }
         self.check_ports(&bootstrap)?;
+        self.check_name(&bootstrap, &contacts)?;
 
         // Fill in the settings that were left open, from the defaults recorded by earlier runs and
         // from the addresses of the peers.
         let mut recorded = self.with_saved(&saved, Recorded::open).await??;
         self.check_has_store(&saved, recorded).await?;
-        let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts);
+        let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts)?;
+        self.check_proxy()?;
         if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
             self.max_storage = recorded.max_storage(kind);
         }
 
         let has_default_listen = self.listen.is_empty();
         if has_default_listen {
-            self.listen = DEFAULT_LISTEN.into();
+            self.listen = self.default_listen(0).into();
         }
         if !self.mdns.is_wanted(&self.listen, &bootstrap.addresses) {
             self.mdns = Mdns::Off;
         }
+        self.may_be_replacement = self.is_daemon
+            && self.network_kind == Some(NetworkKind::Cluster)
+            && self.closed_network.is_none()
+            && !recorded.has_started()
+            && !is_loopback(&self.listen);
         if self.external_address.is_some() && self.mode == ModePolicy::Auto {
             self.mode = ModePolicy::Server;
         }
@@ -187,7 +194,7 @@ impl Builder {
             .await?;
 
         let bound = if has_default_listen {
-            bind_default(&mut config, self.default_port)
+            self.bind_default(&mut config, self.default_port)
         } else {
             QuicTransport::bind(config.clone()).map_err(SpawnError::from)
         };
@@ -207,8 +214,8 @@ impl Builder {
         let storage = store.storage.clone();
         let kept_kind = recorded.network_kind();
         let kept_kind = kept_kind.filter(|_| self.standalone_key.is_none());
-        // A joiner records the kind once its network has confirmed it.
-        let kind_to_record = kind_to_record.filter(|_| !self.is_newcomer);
+        // A joiner records the kind once its network has confirmed it. Discovery may find no network.
+        let kind_to_record = kind_to_record.filter(|_| !self.is_newcomer || self.peers.is_empty());
         let record = move |saved: &SavedState| {
             recorded.record_start(saved, kind_to_record.or(kept_kind), has_store);
             if kind_to_record.is_some() {
@@ -267,32 +274,36 @@ impl Builder {
         recorded: Recorded,
         bootstrap: &BootstrapAddresses,
         contacts: &[SocketAddr],
-    ) -> Option<NetworkKind> {
+    ) -> Result<Option<NetworkKind>, SpawnError> {
         // A recorded kind is no choice: it may trust the peers of an address that was given up since.
         if self.has_chosen_network(contacts) {
             self.standalone_key = None;
         }
-        self.has_had_network = recorded.network_kind().is_some();
-        self.is_newcomer =
-            !self.has_had_network && !self.peers.is_empty() && self.closed_network.is_none();
+        self.recorded_kind = recorded.network_kind();
+        let joins = !self.peers.is_empty() || self.has_only_discovery();
+        self.is_newcomer = joins && self.recorded_kind.is_none() && self.closed_network.is_none();
         self.network_kind = self.network_kind.or_else(|| recorded.network_kind());
         if self.closed_network.is_some() {
             // A later start outside of the closed network must not trust strangers.
-            return None;
+            return Ok(None);
         }
         if let Some(key) = &self.standalone_key {
             self.local_authority = Some(key.clone());
             self.network_kind = Some(NetworkKind::Cluster);
             self.listen = vec![(Ipv4Addr::LOCALHOST, 0).into()];
-            return None;
+            return Ok(None);
         }
         if self.network_kind.is_some() {
-            return self.network_kind;
+            return Ok(self.network_kind);
         }
-        let kind = self.default_network_kind(bootstrap, contacts, &network_kind::interfaces());
+        let kind = self.default_network_kind(bootstrap, contacts, &network_kind::interfaces())?;
         self.network_kind = Some(kind);
+        // Only a secret lets a node adopt another kind from the public peers that it discovers.
+        if kind == NetworkKind::Open && self.peers.is_empty() && self.secret.is_none() {
+            self.is_newcomer = false;
+        }
         let is_final = kind == NetworkKind::Open || !bootstrap.is_incomplete;
-        is_final.then_some(kind)
+        Ok(is_final.then_some(kind))
     }
 
     async fn start_with(
@@ -348,24 +359,26 @@ impl Builder {
         nat.links_peers = self.closed_network.is_some();
         nat
     }
-}
 
-/// Listens on all interfaces, and leaves the addresses that were used in `config`.
-fn bind_default(config: &mut QuicConfig, port: u16) -> Result<QuicTransport, SpawnError> {
-    config.listen = DEFAULT_LISTEN
-        .map(|any| SocketAddr::new(any.ip(), port))
-        .into();
-    let bound = QuicTransport::bind(config.clone()).or_else(|_| {
-        // The machine may have no IPv6.
-        config.listen.truncate(1);
-        QuicTransport::bind(config.clone())
-    });
-    match bound {
-        Err(error) if port != 0 => {
-            tracing::warn!(error = %ErrorChain(&error), "the default port {port} cannot be used, so the node takes a free port");
-            bind_default(config, 0)
+    /// Listens at the default addresses, and leaves the addresses that were used in `config`.
+    fn bind_default(
+        &self,
+        config: &mut QuicConfig,
+        port: u16,
+    ) -> Result<QuicTransport, SpawnError> {
+        config.listen = self.default_listen(port).into();
+        let bound = QuicTransport::bind(config.clone()).or_else(|_| {
+            // The machine may have no IPv6.
+            config.listen.truncate(1);
+            QuicTransport::bind(config.clone())
+        });
+        match bound {
+            Err(error) if port != 0 => {
+                tracing::warn!(error = %ErrorChain(&error), "the default port {port} cannot be used, so the node takes a free port");
+                self.bind_default(config, 0)
+            }
+            bound => Ok(bound?),
         }
-        bound => Ok(bound?),
     }
 }
 

@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::bootstrap_nodes::BootstrapNodes;
 use self::bootstrap_nodes::Round;
 pub(crate) use self::latecomers::wait_for_latecomers;
+pub(crate) use self::partition::heal_after_losses;
 use self::partition::{PARTITION_CHECK_INTERVAL, check_for_partition};
 use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
 pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};
@@ -56,6 +57,13 @@ const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// Bootstrap nodes that are pinged for their clocks and their kind of network.
 const MAX_PINGED: usize = 3;
 
+/// The time in which nodes that were started together are expected to settle on a kind of network.
+const FOUNDING_PERIOD: Duration = Duration::from_secs(30);
+
+/// The time within which the machines of a cluster call a machine that has returned: their heartbeat, and
+/// the time to notice that its connection is gone.
+const CALL_PERIOD: Duration = Duration::from_secs(15);
+
 /// The task that joins the network.
 pub(crate) struct Joiner {
     pub(crate) transport: Arc<NodeTransport>,
@@ -67,6 +75,9 @@ pub(crate) struct Joiner {
     /// Whether the node has started without [knowing](kad_core::Config::knows_network_kind) its kind of
     /// network.
     pub(crate) asks_for_kind: bool,
+    /// Whether the node would found a cluster, but may have replaced the disk of a machine that had one.
+    pub(crate) may_be_replacement: bool,
+    pub(crate) started: Instant,
     /// Whether mDNS may find nodes that this node has never met.
     pub(crate) uses_mdns: bool,
     pub(crate) reachability: Option<watch::Receiver<Reachability>>,
@@ -216,10 +227,20 @@ impl Joiner {
         }
     }
 
-    /// Returns after a pause if this node cannot found its cluster before further bootstrap nodes answer.
+    /// Returns after a pause if the founding of the network depends on further answers of the bootstrap
+    /// nodes: they have only guessed its kind, or some are missing for the first roster.
     async fn wait_for_founders(&self) {
         loop {
             sleep(MIN_RETRY_DELAY).await;
+            let may_change = self.started.elapsed() < FOUNDING_PERIOD;
+            let is_kind_open = self.engine.inspect(move |machine| {
+                let config = machine.config();
+                !config.knows_network_kind || config.adopts_network_kind && may_change
+            });
+            if is_kind_open.await == Some(true) {
+                return;
+            }
+
             match self
                 .engine
                 .inspect(kad_core::Kademlia::roster)
@@ -243,6 +264,15 @@ impl Joiner {
         {
             return is_running;
         }
+        // A new cluster would deny all keys of the old cluster, and a write would keep the two apart.
+        let patience = CALL_PERIOD.saturating_sub(self.started.elapsed());
+        if self.may_be_replacement && !patience.is_zero() {
+            tracing::info!("founding a cluster in {CALL_PERIOD:?}, or as soon as a node calls");
+            if let Ok(is_running) = timeout(patience, self.wait_for_contact()).await {
+                return is_running;
+            }
+        }
+
         if *self.table_state.borrow() == TableState::Empty {
             self.state.send_replace(JoinState::Alone);
         }
@@ -337,6 +367,12 @@ impl Joiner {
         self.bootstrap(&seeds, retry_duration)
             .await
             .map_err(|error| match error {
+                // A peer tells the cause only when it closes the connection.
+                NodeError::Query(QueryError::NotAdmitted)
+                    if let Some(cause) = self.transport.gate().recent_refusal() =>
+                {
+                    JoinError::Refused(cause)
+                }
                 NodeError::Query(error) => JoinError::Unreachable {
                     bootstrap: errors,
                     lookup: Some(error),
@@ -387,11 +423,18 @@ fn warn_of(error: &JoinError, retry_in: Duration) {
         JoinError::Unreachable {
             lookup: Some(QueryError::NotAdmitted),
             ..
-        } => "ask the operators of the bootstrap nodes about their bans and their rule for peers",
+        } => {
+            "ask the operators of the bootstrap nodes about their secret, their bans and their rule for peers"
+        }
         JoinError::Unreachable {
             lookup: Some(QueryError::OtherNetworkKind { .. }),
             ..
         } => "give this node the kind of its network",
+        JoinError::Unreachable {
+            lookup: Some(QueryError::NoNetworkKind),
+            ..
+        } => "give one of them the kind `cluster` and all a secret, or the kind `open`",
+        JoinError::Refused(_) => "give all nodes the same secret",
         _ if error
             .main_cause()
             .is_some_and(|cause| !cause.kind.is_unanswered()) =>

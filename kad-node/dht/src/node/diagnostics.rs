@@ -114,6 +114,13 @@ impl Diagnostics<'_> {
         self.node.network_kind()
     }
 
+    /// Why this node and a peer have refused each other within the last two minutes, if the cause was
+    /// their secrets or a public address.
+    #[must_use]
+    pub fn recent_refusal(self) -> Option<kad_net::admission::AdmissionError> {
+        self.node.inner.gate.recent_refusal()
+    }
+
     /// The latest addresses that peers have returned and this node does not use: at most 8, of the
     /// last two hours.
     #[must_use]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{BanTarget, Contact, NodeId, UnixTime};
-use kad_net::admission::Rechecked;
+use kad_net::admission::{Rechecked, Secret};
 use kad_net::quic::{NodeAddress, PathReport};
 
 use super::{Node, PeerInfo};
@@ -178,6 +178,26 @@ impl Peers<'_> {
         let rechecked = self.node.inner.gate.recheck().await;
         self.wait_for_exclusions().await?;
         Ok(rechecked)
+    }
+
+    /// Replaces the [secret](crate::Builder::secret). Returns the number of connected peers that are refused
+    /// because they do not prove it within 5 s.
+    ///
+    /// To change the secret without any refusal, give each node the old and the new line, and then give each
+    /// the new line alone.
+    ///
+    /// # Errors
+    /// [`NodeError::NoSecret`] and [`NodeError::Stopped`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, peers with the old secret keep their connections.
+    pub async fn change_secret(self, secret: Secret) -> Result<usize, NodeError> {
+        if !self.node.inner.gate.has_secret() {
+            return Err(NodeError::NoSecret);
+        }
+        let refused = self.node.inner.transport.change_secret(secret).await;
+        self.wait_for_exclusions().await?;
+        Ok(refused)
     }
 
     /// The driver applies bans and verdicts before any later command.

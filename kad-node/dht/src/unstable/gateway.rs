@@ -56,10 +56,11 @@ pub fn watch(
     node.watch_records(key, kind, client)
 }
 
-/// Whether the network admits only members, or the peers that a rule accepts.
+/// Whether the network admits only members, the peers with its secret, or those that a rule accepts.
 #[must_use]
 pub fn is_network_closed(node: &Node) -> bool {
-    node.inner.gate.has_rule() && !node.inner.is_standalone
+    let gate = &node.inner.gate;
+    (gate.has_rule() || gate.has_secret()) && !node.inner.is_standalone
 }
 
 /// Whether a ban or the deny list covers the address of a client.

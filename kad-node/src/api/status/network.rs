@@ -1,4 +1,4 @@
-//! What `status` says about the kind of network, the mode, and the addresses of peers.
+//! What `status` says about the mode, and about the addresses of peers.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,6 +7,7 @@ use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 
 use crate::api::ApiOptions;
+use crate::api::error::SECRET_REMEDY;
 use crate::diagnostics::IgnoredAddress;
 use crate::net::Scope;
 use crate::{AppNode, Mode, ModePolicy, NodeError};
@@ -19,19 +20,13 @@ pub(super) async fn warnings(
     options: &ApiOptions,
 ) -> Result<Vec<String>, NodeError> {
     let mut warnings = Vec::new();
-    let contacts = node.peers().contacts().await?;
-    if node.diagnostics().network_kind().is_trusted() && !node.is_member() {
-        let mut sockets = contacts
-            .iter()
-            .flat_map(|(_, contact)| contact.address.sockets());
-        warnings.extend(sockets.find(|socket| is_public(socket.ip())).map(|public| {
-            format!(
-                "any node can join the network, and peers at public addresses such as {public} \
-                     may use all the space; admit only members with 'kad-node member init NAME', \
-                     or restart with --network-kind open"
-            )
-        }));
+    if let Some(cause) = node.diagnostics().recent_refusal() {
+        warnings.push(format!(
+            "a connection was refused, so its peer may only seem to be down: {cause}; {SECRET_REMEDY}"
+        ));
     }
+
+    let contacts = node.peers().contacts().await?;
     // Members find their paths by id.
     if !node.is_member() {
         let peers = Vec::from_iter(

@@ -58,6 +58,22 @@ impl From<SpawnError> for Failure {
             return error.into();
         }
 
+        if let SpawnError::NoNetworkName = error {
+            return Self::usage(&error)
+                .with_hint("give all nodes and commands the same name, as in --network shop");
+        }
+        if let SpawnError::NoSecret = error {
+            return Self::usage(&error)
+                .with_hint("give all nodes the same KAD_NETWORK_SECRET or --network-secret-file")
+                .with_hint("to let anybody join and write, give --network-kind open")
+                .with_hint("if peers arrive with their own addresses, set KAD_BEHIND_PROXY=0");
+        }
+        if let SpawnError::NoNetworkKind(_) = error {
+            return Self::usage(&error)
+                .with_hint("for your own servers, give each --network-kind cluster and the same --network-secret-file")
+                .with_hint("to let anybody join and write, give --network-kind open")
+                .with_hint("to stay in the local network, give --listen the machine's private address");
+        }
         if let SpawnError::SystemPort(_) = error {
             return Self::usage(&error)
                 .with_hint("give a port from 1024 on, as in --listen 0.0.0.0:4000")

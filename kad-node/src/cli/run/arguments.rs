@@ -1,6 +1,7 @@
 //! The flags of `run`. Each setting has a config key of the same name; `--no-relay` is
 //! `relay = false`, `--store` is `store_url`, and `--mdns` is `mdns_discovery`.
 
+use std::env;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU64;
 use std::path::{self, PathBuf};
@@ -20,6 +21,7 @@ use crate::cli::parse::{
     parse_rate,
 };
 use crate::cli::saved_settings::{Changes, SavedSettings};
+use crate::cli::secret;
 use crate::cli::{member, system_service};
 use crate::local_store::DenyList;
 use crate::net::Mdns;
@@ -45,7 +47,7 @@ The data directory saves the settings in settings.toml, so a later 'kad-node run
 config file override the saved settings, and are saved in turn.
 
 SIGINT or SIGTERM stops the node, which saves its data and says how many chunks no other node holds; a second signal \
-ends it immediately. To retire the node, run 'kad-node admin leave'. SIGHUP reloads the deny list. With --json, the \
+ends it immediately. To retire the node, run 'kad-node admin leave'. SIGHUP reloads the deny list and the secret. With --json, the \
 first line of standard output has the id, the addresses and the network, and the last line has what was saved, and \
 which records were refused.")]
 // Only this command explains the kinds of network, which keeps the help of the others short.
@@ -271,10 +273,17 @@ impl Args {
             .clone()
             .or_else(|| settings.object_store.take());
         settings.object_retention = self.object_retention.or(settings.object_retention);
+        // The next start must not admit strangers because it lacks the variable or the key.
+        settings.requires_network_secret |=
+            settings.network_secret_file.is_some() || secret::is_in_environment();
         // The next start may have another working directory.
-        for file in [&mut settings.identity, &mut settings.deny]
-            .into_iter()
-            .flatten()
+        for file in [
+            &mut settings.identity,
+            &mut settings.deny,
+            &mut settings.network_secret_file,
+        ]
+        .into_iter()
+        .flatten()
         {
             *file = path::absolute(&file)
                 .map_err(|error| Failure::unreadable(file.display(), error))?;
@@ -314,6 +323,13 @@ impl Args {
         }
         if let Some(bytes) = settings.max_storage {
             builder = builder.max_storage(bytes);
+        }
+        let proxy = env::var_os("KAD_BEHIND_PROXY");
+        builder =
+            builder.behind_proxy(proxy.is_some_and(|value| !value.is_empty() && value != "0"));
+        // The node of another program comes and goes with that program, as one of the library does.
+        if self.parent.is_none() {
+            builder = builder.daemon_defaults();
         }
         if self.temporary {
             builder = builder.temporary(true);

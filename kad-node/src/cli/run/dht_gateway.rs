@@ -93,7 +93,7 @@ pub(super) fn describe(address: SocketAddr, settings: &Settings) -> Option<Strin
 }
 
 fn is_network_closed(settings: &Settings) -> bool {
-    settings.membership.is_some() || daemon::has_peer_rule()
+    settings.membership.is_some() || settings.requires_network_secret || daemon::has_peer_rule()
 }
 
 /// Whether a text is `*`, or an origin as browsers send it (RFC 6454, section 6.2).

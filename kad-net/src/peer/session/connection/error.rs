@@ -52,7 +52,9 @@ impl ConnectError {
     /// The error for a refusal by either end; `None` if a later attempt may succeed.
     pub(crate) const fn of_refusal(error: AdmissionError) -> Option<Self> {
         match error {
-            AdmissionError::Refused => Some(Self::NotAdmitted),
+            AdmissionError::Refused
+            | AdmissionError::OtherSecret
+            | AdmissionError::PublicAddress => Some(Self::NotAdmitted),
             AdmissionError::Excluded => Some(Self::Excluded),
             AdmissionError::Undecided | AdmissionError::Malformed => None,
         }

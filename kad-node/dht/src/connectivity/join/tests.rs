@@ -63,6 +63,8 @@ fn fixture_in(
     let bootstrap = Arc::new(bootstrap_nodes(transport, peers, &engine));
     let joiner = Joiner {
         asks_for_kind: false,
+        may_be_replacement: false,
+        started: tokio::time::Instant::now(),
         needs_peers: Arc::default(),
         transport: bootstrap.transport.clone(),
         engine: engine.downgrade(),

@@ -218,9 +218,8 @@ impl Refresher {
             _ => Read::All,
         };
         let before = Vec::from_iter(self.view.borrow().records().cloned());
-        let (found, stats) = (self.node)
-            .find(self.key, kind, read, ReadOptions::ALLOW_STALE)
-            .await?;
+        let options = ReadOptions::ALLOW_STALE;
+        let (found, stats) = self.node.find(self.key, kind, read, options).await?;
         let failure = self.node.check_confirmed(kind, &found, stats).err();
 
         self.view.send_modify(|view| {
