@@ -175,7 +175,7 @@ def test_the_bundle_has_about_20_kb_with_gzip() -> None:
 
 @pytest.mark.long
 def test_the_laptop_cannot_reach_the_network_over_udp(network: GatewayNetwork, laptop: Namespace) -> None:
-    command = [network.program, "put", "city", "Paris", f"--bootstrap={network.nodes[0].address}"]
+    command = [network.program, "put", "city", "Paris", "--network=nautilus", f"--bootstrap={network.nodes[0].address}"]
     with Process(laptop, *command) as blocked, Process(None, *command) as unblocked:
         assert unblocked.wait(SECONDS) == 0, unblocked.said()
         assert blocked.wait(SECONDS) != 0
