@@ -404,7 +404,7 @@ impl RawRecord {
     /// record has no date at all, so that no clock can hide it.
     #[must_use]
     pub fn date(&self) -> Option<UnixTime> {
-        let issued = self.issued().filter(|_| self.end() != UnixTime::NEVER)?;
+        let issued = self.issued().filter(|_| !self.is_permanent())?;
         if self.kind() == Kind::KeyValue && self.expiry != UnixTime::NEVER {
             return Some(issued.max(UnixTime::from_micros(self.version())));
         }
@@ -415,7 +415,12 @@ impl RawRecord {
     /// ahead of `now`. A node has such a record only if its own clock has gone back.
     #[must_use]
     pub fn is_postdated(&self, now: UnixTime) -> bool {
-        self.end() != UnixTime::NEVER && self.issued() > Some(now + MAX_CLOCK_SKEW)
+        !self.is_permanent() && self.issued() > Some(now + MAX_CLOCK_SKEW)
+    }
+
+    /// Only a pair or a signed record can be permanent.
+    fn is_permanent(&self) -> bool {
+        self.kind().has_one_version() && self.end() == UnixTime::NEVER
     }
 
     /// Whether this is a pair that no writer of an open network could outbid. Such a pair is valid if it

@@ -511,7 +511,8 @@ def _verify_signed(record: SignedRecord | Provider | Pair, network: Network, now
         raise Refused(Refusal.EXPIRED)
     end = record.expiry if isinstance(record, Provider) else record.end
     version_date = record.version // 10**6 if is_pair and record.expiry != NEVER else 0
-    if end != NEVER and max(record.issued, version_date) > now + MAX_CLOCK_AHEAD:
+    is_permanent = end == NEVER and not isinstance(record, Provider)
+    if not is_permanent and max(record.issued, version_date) > now + MAX_CLOCK_AHEAD:
         raise Refused(Refusal.FROM_THE_FUTURE)
     longest = record.issued + network.max_ttl
     if is_pair:

@@ -61,7 +61,8 @@ async function verifySigned(record: KadRecord, network: Network, now: bigint): P
   // The version of a pair that expires is a date too, so that the next writer can always exceed it.
   const isDated = record.kind === Kind.pair && record.expiry !== NEVER;
   const versionDate = isDated ? record.version / 1_000_000n : 0n;
-  if (record.end !== NEVER && max(record.issued, versionDate) > latest) {
+  const isPermanent = record.kind !== Kind.provider && record.end === NEVER;
+  if (!isPermanent && max(record.issued, versionDate) > latest) {
     throw new RecordError("from_the_future");
   }
   if (!hasValidTtl(record, network.maxTtl, latest)) {
