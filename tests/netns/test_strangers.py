@@ -32,8 +32,8 @@ def test_a_forwarded_port_lets_no_stranger_into_a_cluster(tmp_path):
         )
         inside, outside = [f"{server.address}:{PORT}"], [f"{home.public}:{PORT}"]
         with Daemon(server.namespace, [], "--data", str(tmp_path), listen=f"0.0.0.0:{PORT}") as daemon:
-            put = ("put", "city", "Paris")
-            until("the cluster is founded", lambda: ask(neighbour.namespace, inside, *put)["status"] == 0)
+            # The command waits until the lone daemon has founded its cluster.
+            assert ask(neighbour.namespace, inside, "put", "city", "Paris")["status"] == 0
             for command in (["get", "city"], ["put", "city", "Rome"]):
                 refused = ask(elsewhere, outside, *command)
                 assert refused["status"] != 0 and "at a public address" in str(refused), refused

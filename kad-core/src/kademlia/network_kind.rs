@@ -139,7 +139,7 @@ impl<A: Address> Kademlia<A> {
         self.joins_through(from.id) && (!opens_store || self.is_vouched_for(from))
     }
 
-    /// Whether a peer is no stranger: it has proven the secret, or has a private address.
+    /// Whether a peer is trusted: it has proven the secret, or has a private address.
     fn is_vouched_for(&self, peer: &Contact<A>) -> bool {
         self.config.has_secret || peer.address.subnets().is_none()
     }

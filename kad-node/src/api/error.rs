@@ -279,8 +279,7 @@ impl From<NodeError> for Problem {
 impl From<PairsError> for Problem {
     fn from(error: PairsError) -> Self {
         match error {
-            // Like a watch, a list takes no quorum.
-            PairsError::Node(error) => Self::of_watch(error),
+            PairsError::Node(error) => Self::without_options(error),
             PairsError::Unanswered { .. } => {
                 Self::new(Code::QuorumNotMet, error).with_hint(remedy(Reason::Unreachable))
             }
@@ -296,8 +295,8 @@ impl From<PairsError> for Problem {
 }
 
 impl Problem {
-    /// The problem of a watch, whose hint must not suggest a smaller quorum.
-    pub(super) fn of_watch(error: NodeError) -> Self {
+    /// The problem of an operation that takes neither `--quorum` nor `--allow-stale`.
+    pub(super) fn without_options(error: NodeError) -> Self {
         match error {
             NodeError::QuorumNotMet { shortfall, .. } if let Some(cause) = shortfall.cause => {
                 Self::from(error).with_hint(remedy(cause.reason))
@@ -548,7 +547,7 @@ impl From<PinError> for Problem {
                 "the node keeps trying; start the nodes that hold the file, or run 'kad-node file pin \
                  rm KEY'",
             ),
-            PinError::Node(error) => error.into(),
+            PinError::Node(error) => Self::without_options(error),
 _ => Self::new(Code::Internal, error),
         }
     }

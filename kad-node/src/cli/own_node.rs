@@ -10,12 +10,17 @@ use crate::cli::failure::Failure;
 use crate::cli::key::client_key;
 use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
+use crate::cluster::Roster;
 use crate::net::Mdns;
-use crate::{AppNode, Builder, Mode, ModePolicy, SpawnError};
+use crate::{AppNode, Builder, Mode, ModePolicy, NodeError, SpawnError};
 
 /// Limit on the shutdown of a node. Peers are notified immediately; the rest only waits for
 /// unanswered dials.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a client waits for a cluster to be founded. A first daemon does so after 15 s alone.
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(17);
+const FOUNDING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts a node whose builder comes from the [`Settings`], and so has the applications.
 pub(crate) async fn spawn(builder: Builder) -> Result<AppNode, SpawnError> {
@@ -38,10 +43,23 @@ pub(crate) async fn with_own_node<T>(
             joined = node.joined() => joined?,
             Ok(_) = mode.wait_for(|mode| *mode == Mode::Server) => {}
         }
+        // After the time limit, the work fails with the cause.
+        let _ = tokio::time::timeout(FOUNDING_TIMEOUT, wait_for_founding(&node)).await;
         Ok(node)
     };
     let node = Signals::new()?.interruptible(join).await?;
     run(&node, work).await
+}
+
+/// Waits while this node is a client of a cluster that has no roster yet.
+async fn wait_for_founding(node: &AppNode) -> Result<(), NodeError> {
+    let cluster = node.cluster();
+    let is_pending = |roster: Roster| roster.deployment.is_none() && !roster.is_candidate;
+    while cluster.roster().await?.is_some_and(is_pending) {
+        tokio::time::sleep(FOUNDING_POLL_INTERVAL).await;
+        cluster.count_storing_nodes().await?;
+    }
+    Ok(())
 }
 
 /// Runs `work` until it ends or the node stops. Then shuts the node down.

@@ -38,7 +38,7 @@ pub(super) fn respond(
     let events = events.map(move |result| {
         let _held = (&permit, &connection);
         Ok::<_, Infallible>(
-            result.unwrap_or_else(|error| event("problem", &Problem::of_watch(error))),
+            result.unwrap_or_else(|error| event("problem", &Problem::without_options(error))),
         )
     });
     Ok(Sse::new(events)

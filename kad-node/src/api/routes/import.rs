@@ -92,7 +92,7 @@ fn broken_off(problem: Problem) -> Problem {
 fn put_problem(error: &NodeError) -> Problem {
     let hint = match error.reason() {
         NodeError::Record(RecordError::BadTtl) => Some(TTL_REMEDY.to_owned()),
-        reason => Problem::of_watch(reason.clone()).hint,
+        reason => Problem::without_options(reason.clone()).hint,
     };
     Problem {
         hint,
