@@ -68,14 +68,15 @@ def test_mdns_port_mapping_and_tokens_work_in_the_sandbox(tmp_path: Path) -> Non
         with container(machine) as system:
             system.upload(build("deb", tmp_path))
             system.run(INSTALL)
-            system.run("sudo tee /etc/kad-node.toml", b'network = "house"\napi = "127.0.0.1:4080"\n')
+            settings = b'network = "house"\nnetwork_kind = "open"\napi = "127.0.0.1:4080"\n'
+            system.run("sudo tee /etc/kad-node.toml", settings)
             system.run("sudo systemctl restart kad-node; kad-node admin token")
             neighbour.start("--network", "house", "--mdns", "--no-port-mapping")
             until("the system has a peer", lambda: system.json("peers")["peers"])
 
             # A node maps its port once its network has a public address.
             public = nodes.machine("public", nodes.lab.home("public", "open").client)
-            public.start("--network", "house")
+            public.start("--network", "house", "--network-kind", "open")
             system.run("sudo tee -a /etc/kad-node.toml", f'bootstrap = ["{public.client.address}:4000"]'.encode())
             system.run("sudo systemctl restart kad-node")
             until(
