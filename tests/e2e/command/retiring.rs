@@ -31,7 +31,7 @@ fn no_file_is_lost_when_three_nodes_are_replaced_one_by_one() {
 #[test]
 #[ignore = "slow: .ci/long slow"]
 fn a_wiped_first_node_without_bootstrap_nodes_is_healthy_only_when_it_has_its_data_again() {
-    let mut machines = Machines::start(&[LARGE; 2]);
+    let mut machines = Machines::start(&[LARGE; 3]);
     machines.put(0, 600_000).json();
     let first = &mut machines.all[0];
     first.stop(Signal::SIGKILL);
@@ -42,6 +42,7 @@ fn a_wiped_first_node_without_bootstrap_nodes_is_healthy_only_when_it_has_its_da
     ));
     assert!(first.run(&["status", "--wait"]).status.success());
     machines.all[1].stop(Signal::SIGKILL);
+    machines.all[2].stop(Signal::SIGKILL);
     machines.assert_readable(0);
 }
 

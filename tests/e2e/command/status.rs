@@ -169,7 +169,8 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
 async fn many_files_stored_through_a_running_node_reach_the_nodes_closest_to_their_keys() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("node");
-    let daemon = Daemon::with_data(&data, None);
+    // In a cluster, nodes without a disk would hold no replica.
+    let daemon = Daemon::start_in(&data, &["--network-kind=private"]);
     let mut nodes = Vec::new();
     for _ in 0..60 {
         let builder = Node::builder().listen("127.0.0.1:0".parse().unwrap());
