@@ -17,6 +17,7 @@ mod faults;
 mod files;
 mod forwarding;
 mod handover;
+mod histories;
 mod hostile;
 mod identity;
 mod isolation;

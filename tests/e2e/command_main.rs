@@ -5,4 +5,5 @@ mod command;
 mod history {
     pub(crate) mod check;
     pub(crate) mod client;
+    pub(crate) mod register;
 }

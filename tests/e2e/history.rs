@@ -10,5 +10,6 @@ mod correct_stores;
 mod durability;
 mod faulty_stores;
 mod network;
+mod register;
 mod roster;
 mod ttls;

@@ -17,6 +17,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::register::Register;
 use crate::support::machines::{address, copy_of, machine, replace_disk, roster};
 use crate::support::{DAY, MINUTE, keypair, pass};
 
@@ -31,17 +32,9 @@ struct Machine {
     is_running: bool,
 }
 
-/// What a key may have; `None` is no value.
-#[derive(Debug, Clone, Default)]
-struct Expected {
-    acknowledged: Option<String>,
-    /// Writes without a result, which may take effect at any later time.
-    failed: Vec<Option<String>>,
-}
-
 #[derive(Default)]
 struct Oracle {
-    keys: BTreeMap<usize, Expected>,
+    keys: BTreeMap<usize, Register>,
     writes: usize,
     confirmed_reads: usize,
     /// The versions that a swap has replaced.
@@ -58,11 +51,7 @@ impl Oracle {
             Ok(None) => None,
             Ok(Some(_)) | Err(_) => return false,
         };
-        let expected = self.keys.entry(key).or_default();
-        assert!(
-            value == expected.acknowledged || expected.failed.contains(&value),
-            "key {key} is {value:?}, not {expected:?}"
-        );
+        self.keys.entry(key).or_default().check(key, value);
         self.confirmed_reads += 1;
         true
     }
@@ -75,12 +64,8 @@ impl Oracle {
             None => node.delete(key.to_string()).await.is_ok(),
         };
 
-        let expected = self.keys.entry(key).or_default();
-        if is_acknowledged {
-            expected.acknowledged = value;
-        } else {
-            expected.failed.push(value);
-        }
+        let register = self.keys.entry(key).or_default();
+        register.write(value, is_acknowledged);
     }
 
     /// Lets two nodes swap the version that the first has read.
