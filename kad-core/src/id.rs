@@ -161,6 +161,16 @@ impl Subkey {
         Self::from_bytes(crypto::hash(crypto::Domain::Subkey, &[bytes]))
     }
 
+    /// The next smaller subkey, if there is one.
+    #[must_use]
+    pub fn predecessor(self) -> Option<Self> {
+        let mut limbs = self.0;
+        let last = limbs.iter().rposition(|limb| *limb != 0)?;
+        limbs[last] -= 1;
+        limbs[last + 1..].fill(u64::MAX);
+        Some(Self(limbs))
+    }
+
     /// The node id with the same bits, such as that of a provider.
     #[must_use]
     pub const fn to_node_id(self) -> NodeId {

@@ -33,7 +33,7 @@ pub(crate) use self::get::{Get, Search};
 pub(crate) use self::put::Put;
 pub(crate) use self::version_cache::VersionCache;
 use crate::clocks::Clocks;
-pub use crate::interface::draft::{DEFAULT_TTL, Draft, PutOptions, Writer};
+pub use crate::interface::draft::{DEFAULT_TTL, Draft, Keeper, PutOptions, Writer};
 use crate::interface::outcome;
 pub use crate::interface::put_error::{PutError, PutErrorKind};
 pub use crate::interface::retention::Retention;

@@ -31,19 +31,20 @@ pub use self::error::RecordError;
 pub use self::kind::{Content, Kind, ReplicaClass, Slot};
 use self::layout::SignedFields;
 pub use self::layout::{
-    IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SALT,
-    RawRecord,
+    IMMUTABLE_HEADER_BYTES, MARK_BYTES, MARK_MASK, MAX_INSTANCE, MAX_RECORD, MAX_RECORD_OVERHEAD,
+    MAX_SALT, RawRecord, Terms,
 };
 pub use self::postdated::{REDATED_VERSION, corrects_date};
-pub use self::precedence::{Verdict, precedence, put_status, version_order};
+pub use self::precedence::{Verdict, breaks_condition, precedence, put_status, version_order};
+use self::types::DynRecordType;
 pub use self::types::{Checked, RecordType, RecordTypeId, RecordTypes};
 pub use self::versions::{
     REPUBLISHED_TTL, is_republishable, next_key_value, next_version, next_version_number, redate,
-    reissue, sign_again,
+    reissue, renew, sign_again,
 };
 use crate::crypto::{self, Domain, Keypair};
 pub use crate::network::MAX_VALUE;
-use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
+use crate::{Duration, Key, NetworkId, NodeId, Parameters, Subkey, UnixTime};
 
 /// The largest value of a signed record or of a key-value pair in bytes, 64 KiB. Its writer sends
 /// each version to each holder.
@@ -65,6 +66,9 @@ pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
 /// Clocks that differ by at most 30 s count as equal. A record may end that much sooner or later for
 /// one node than for another, without an error.
 pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(30);
+
+/// How long after its signature a signed record can be valid: 10 years of 365.25 days.
+pub const MAX_HORIZON: Duration = Duration::from_secs(315_576_000);
 
 /// The shortest TTL of a leased record: it is republished after half of it, which takes a lookup
 /// and its STOREs.
@@ -110,19 +114,21 @@ impl Rules {
         let max_ttl = self.max_ttl.as_secs();
         let is_republished = issued > UnixTime::from_micros(pair.version()) + CLOCK_TOLERANCE;
 
-        let is_lease = pair.expiry() != UnixTime::NEVER
+        let is_lease = pair.valid_until() != UnixTime::NEVER
             && (ttl == max_ttl || is_republished && ttl >= max_ttl / 2);
         (!is_lease && pair.end() != UnixTime::NEVER).then(|| pair.end())
     }
 }
 
 /// A verified record. Cloning is cheap: the bytes are shared.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Record {
     raw: RawRecord,
     key: Key,
     /// See [`Record::expires_early`].
     expires_early: bool,
+    /// The maximum TTL after the time of the verification.
+    longest: UnixTime,
 }
 
 impl Record {
@@ -165,15 +171,18 @@ impl Record {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
-        Self::signed_until(owner, draft, draft.expiry, rules, now)
+        Self::signed_with(owner, draft, Terms::default(), rules, now)
     }
 
-    /// A signed record that its holders keep until `kept_until`: its own expiry, or
-    /// [`UnixTime::NEVER`].
-    pub(crate) fn signed_until(
+    /// A version of a signed record with a horizon or a condition.
+    ///
+    /// # Errors
+    /// As [`signed`](Self::signed), and [`RecordError::Malformed`] unless the version is greater than its
+    /// condition.
+    pub fn signed_with(
         owner: &Keypair,
         draft: &SignedVersion<'_>,
-        kept_until: UnixTime,
+        terms: Terms,
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
@@ -182,9 +191,10 @@ impl Record {
             name: draft.salt,
             version: draft.version,
             issued: draft.issued,
-            expiry: kept_until,
+            expiry: draft.expiry,
             end: draft.expiry,
             value: draft.value,
+            terms,
         };
         let key = signed_key(owner.node_id(), draft.salt);
         Self::sign(owner, key, &fields, rules, now)
@@ -202,14 +212,29 @@ impl Record {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
+        Self::provider_instance(provider, &[], announcement, rules, now)
+    }
+
+    /// The announcement of one instance of a provider, which does not replace its other instances.
+    ///
+    /// # Errors
+    /// As [`provider`](Self::provider), and [`RecordError::InstanceTooLong`].
+    pub fn provider_instance(
+        provider: &Keypair,
+        instance: &[u8],
+        announcement: &Announcement<'_>,
+        rules: &Rules,
+        now: UnixTime,
+    ) -> Result<Self, RecordError> {
         let fields = SignedFields {
             kind: Kind::Provider,
-            name: &announcement.key.to_bytes(),
+            name: &[&announcement.key.to_bytes(), instance].concat(),
             version: announcement.version,
             issued: announcement.issued,
             expiry: announcement.expiry,
             end: announcement.expiry,
             value: announcement.payload,
+            terms: Terms::default(),
         };
         Self::sign(provider, announcement.key, &fields, rules, now)
     }
@@ -234,6 +259,7 @@ impl Record {
             expiry: draft.expiry,
             end: draft.end,
             value: draft.value,
+            terms: Terms::default(),
         };
         Self::sign(writer, chosen_key(draft.key), &fields, rules, now)
     }
@@ -252,9 +278,12 @@ impl Record {
         now: UnixTime,
     ) -> Result<Self, RecordError> {
         let record_type = rules.types.get(id)?;
-        let raw = RawRecord::typed(id, key, value, || {
+        let raw = RawRecord::typed(id, key, value, record_type.has_horizon(), || {
             let checked = record_type.check(key, value, now);
             let checked = checked.map_err(RecordError::Invalid)?;
+            if record_type.has_horizon() {
+                return Ok(checked);
+            }
             let expiry = checked.expiry.min(now + rules.max_ttl);
             Ok(Checked { expiry, ..checked })
         })?;
@@ -264,6 +293,7 @@ impl Record {
             raw,
             key,
             expires_early: false,
+            longest: now + rules.max_ttl,
         })
     }
 
@@ -287,6 +317,7 @@ impl Record {
         if !rules.types.contains(raw.kind()) {
             return Err(RecordError::UnknownKind);
         }
+        let raw = limit_marker(raw, rules);
         check_size_and_expiry(&raw, rules, now)?;
         let key = raw.derive_key();
         if let Kind::Application(id) = raw.kind() {
@@ -303,20 +334,43 @@ impl Record {
 
         // A writer that outbids another writer may be twice the clock skew behind its version.
         let written = UnixTime::from_micros(raw.version()) - 2 * MAX_CLOCK_SKEW;
-        let expires_early = raw.kind() == Kind::KeyValue && raw.expiry() < written + rules.max_ttl;
+        let expires_early =
+            raw.kind() == Kind::KeyValue && raw.valid_until() < written + rules.max_ttl;
         Ok(Self {
             raw,
             key,
             expires_early,
+            longest: now + rules.max_ttl,
         })
     }
 
-    /// Returns this immutable value with a new expiry. A record of another kind contains its
-    /// expiry, and is returned unchanged.
+    /// Returns this record with [another expiry](RawRecord::with_expiry).
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
         let raw = self.raw.with_expiry(expiry);
         Self { raw, ..*self }
+    }
+
+    /// Returns this record as a stranger may ask to have it stored: for at most the maximum TTL from
+    /// its verification on, unless its bytes demand more.
+    pub(crate) fn within_max_ttl(&self) -> Self {
+        self.with_expiry(self.expiry().min(self.longest))
+    }
+
+    /// The time by which a leased record has to be republished, so that no reader misses it and no
+    /// older version returns.
+    pub(crate) fn lapses(&self, now: UnixTime) -> UnixTime {
+        let only_hides = self.is_extended() && self.end() <= now;
+        if self.has_horizon() || only_hides {
+            self.expiry()
+        } else {
+            self.end()
+        }
+    }
+
+    /// Whether the holders keep this record until another time than its bytes say.
+    pub(crate) fn is_extended(&self) -> bool {
+        self.has_horizon() || self.expiry() > self.valid_until()
     }
 
     /// Whether this is a key-value pair that holders would drop before the maximum TTL has passed
@@ -355,6 +409,14 @@ impl Record {
     }
 }
 
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        self.raw == other.raw
+    }
+}
+
+impl Eq for Record {}
+
 /// A record has the fields of its bytes.
 impl Deref for Record {
     type Target = RawRecord;
@@ -385,8 +447,8 @@ pub struct SignedVersion<'a> {
     pub version: u64,
     /// The time at which this version was signed.
     pub issued: UnixTime,
-    /// The time at which it expires. A tombstone needs exactly the maximum TTL of the network. Trusted
-    /// peers also accept [`UnixTime::NEVER`].
+    /// The time at which it expires. A tombstone needs exactly the maximum TTL of the network, or a
+    /// [horizon](Terms::has_horizon) that is no earlier. Trusted peers also accept [`UnixTime::NEVER`].
     pub expiry: UnixTime,
     /// The value, or `None` to delete the record.
     pub value: Option<&'a [u8]>,
@@ -453,9 +515,30 @@ pub fn signed_key(owner: NodeId, salt: &[u8]) -> Key {
     }
 }
 
+/// The subkey of an announcement. Without the name of an instance, it is the id of the provider.
+#[must_use]
+pub fn provider_subkey(provider: NodeId, instance: &[u8]) -> Subkey {
+    Subkey::from_bytes(signed_key(provider, instance).to_bytes())
+}
+
+/// Limits the expiry of a marker to the time for which a version that it has replaced can be valid.
+/// Any node can claim a marker, which blocks all smaller versions.
+fn limit_marker(raw: RawRecord, rules: &Rules) -> RawRecord {
+    let may_hide_horizon = match raw.kind() {
+        Kind::Signed => true,
+        Kind::Application(id) => rules.types.get(id).is_ok_and(DynRecordType::has_horizon),
+        Kind::Immutable | Kind::Provider | Kind::KeyValue => false,
+    };
+    let latest = raw.valid_until() + rules.max_ttl + 2 * MAX_CLOCK_SKEW;
+    if may_hide_horizon || raw.expiry() <= latest {
+        return raw;
+    }
+    raw.with_expiry(latest)
+}
+
 fn check_size_and_expiry(raw: &RawRecord, rules: &Rules, now: UnixTime) -> Result<(), RecordError> {
     if raw.value().len() > rules.max_value
-        || raw.as_bytes().len() > rules.max_value + MAX_RECORD_OVERHEAD
+        || raw.limited_bytes() > rules.max_value + MAX_RECORD_OVERHEAD
     {
         return Err(RecordError::TooLarge);
     }
@@ -481,13 +564,16 @@ fn check_signed_dates(
     let longest = issued + rules.max_ttl;
     let is_valid = if raw.kind() == Kind::KeyValue {
         let is_within = |time, limit| time <= limit || time == UnixTime::NEVER;
-        raw.end() <= raw.expiry()
+        raw.end() <= raw.valid_until()
             && is_within(raw.end(), longest)
-            && is_within(raw.expiry(), latest + rules.max_ttl)
+            && is_within(raw.valid_until(), latest + rules.max_ttl)
+    } else if raw.has_horizon() {
+        let earliest = if raw.is_tombstone() { longest } else { issued };
+        (earliest..=issued + MAX_HORIZON).contains(&raw.end())
     } else if raw.kind() == Kind::Signed && raw.end() == UnixTime::NEVER {
         true
     } else if raw.is_tombstone() {
-        raw.expiry() == longest
+        raw.end() == longest
     } else {
         (issued..=longest).contains(&raw.end())
     };
@@ -498,7 +584,7 @@ fn check_signed_dates(
     }
 }
 
-/// Fails unless the check of the type confirms the subkey, version and expiry in the record's
+/// Fails unless the check of the type confirms the flags, subkey, version and expiry in the record's
 /// header. The header lets a store order records without knowing their types.
 fn verify_typed(
     raw: &RawRecord,
@@ -506,21 +592,32 @@ fn verify_typed(
     rules: &Rules,
     now: UnixTime,
 ) -> Result<(), RecordError> {
-    let latest = now + MAX_CLOCK_SKEW;
-    if raw.expiry() > latest + rules.max_ttl {
+    let record_type = rules.types.get(id)?;
+    let end = raw.end();
+    let is_allowed = if raw.has_horizon() {
+        record_type.has_horizon()
+    } else {
+        end <= now + MAX_CLOCK_SKEW + rules.max_ttl
+    };
+    if !is_allowed {
         return Err(RecordError::BadTtl);
     }
-    let record_type = rules.types.get(id)?;
+
+    // A marker has to be valid in its last second.
+    let now = now.min(end - Duration::from_secs(1));
     let check = |time| {
         let checked = record_type.check(raw.name(), raw.value(), time);
         checked.map_err(RecordError::Invalid)
     };
     let checked = check(now)?;
-    if checked.subkey != raw.subkey() || checked.version != raw.version() {
+    if checked.subkey != raw.subkey()
+        || checked.version != raw.version()
+        || checked.is_deletion != raw.is_tombstone()
+    {
         return Err(RecordError::Malformed);
     }
     // The type may derive the expiry from the time, and the writer's clock may be ahead.
-    if raw.expiry() > checked.expiry && raw.expiry() > check(latest)?.expiry {
+    if end > checked.expiry && end > check(now + MAX_CLOCK_SKEW)?.expiry {
         return Err(RecordError::BadTtl);
     }
     Ok(())

@@ -12,7 +12,7 @@ use kad_core::driver::{Approval, Check, Due, DueRecord, Leased, UnreadValue};
 use kad_core::protocol::{
     Coverage, FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want,
 };
-use kad_core::record::{MAX_RECORD, RawRecord, Slot, redate, reissue};
+use kad_core::record::{MAX_RECORD, RawRecord, Slot, redate, reissue, renew};
 use kad_core::replication::summary::{
     Difference, Fingerprint, LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS,
     Prefix, Segment, find_record, listed_mark,
@@ -22,6 +22,7 @@ use kad_core::{
     Verdict,
 };
 
+use crate::record::FALLBACK_TTL;
 use crate::{
     Entry, MAX_PAGE_BYTES, Page, Prefetch, Put, Reader, Scan, Store, StoreError, StoredRecord,
     reader,
@@ -137,6 +138,10 @@ fn execute_as(
             store.stop_republishing(&slot, true)?;
             StoreReply::LeaseEnded
         }
+        StoreOp::Release { slot } => {
+            store.release_lease(&slot)?;
+            StoreReply::LeaseEnded
+        }
         StoreOp::LoadRoster => return store.load_roster(rules.network),
         StoreOp::SaveRoster { state } => {
             store.save_roster(rules.network, &state)?;
@@ -228,6 +233,7 @@ pub fn read(
         | StoreOp::Reschedule { .. }
         | StoreOp::Check { .. }
         | StoreOp::EndLease { .. }
+        | StoreOp::Release { .. }
         | StoreOp::Space { .. }
         | StoreOp::LoadRoster
         | StoreOp::SaveRoster { .. }
@@ -285,9 +291,10 @@ impl Verifier<'_> {
         }
 
         let record = self.load(slot, entry)?.and_then(|record| {
-            // Holders keep serving a key-value pair for a while after its TTL has ended. Reissue
-            // such a pair only if this node leases it.
-            if entry.is_leased() && slot.kind == Kind::KeyValue && !record.is_live(self.now) {
+            // Holders keep serving a version for a while after its TTL has ended. Reissue such a
+            // version only if this node leases it.
+            if entry.is_reissued() && record.kind() != Kind::Immutable && !record.is_live(self.now)
+            {
                 return self.reissue(&record).or(Some(record));
             }
             self.reissue_if_expired(record)
@@ -430,9 +437,23 @@ impl Verifier<'_> {
             return Ok(Some(Leased::Unread(value)));
         }
         Ok(self.load(slot, entry)?.map(|record| {
-            let record = self.reissue(&record).unwrap_or(record);
-            Leased::Record(record.with_expiry(record.expiry().max(extended)))
+            let reissued = entry.is_reissued().then(|| self.reissue(&record)).flatten();
+            let record = reissued.unwrap_or(record);
+            Leased::Record(match slot.kind {
+                Kind::Immutable => record.with_expiry(record.expiry().max(extended)),
+                _ if entry.is_kept => self.extend_kept(record, &entry),
+                _ => record,
+            })
         }))
+    }
+
+    /// A kept record with the expiry for its next period. If no version is valid any more, it is sent once
+    /// more as a marker, because the holders may have a successor.
+    fn extend_kept(&self, record: Record, entry: &Entry) -> Record {
+        let record = renew(&record, self.rules, self.now).unwrap_or(record);
+        let needed = record.valid_until().max(entry.hides_until);
+        let expiry = needed.max(self.now + FALLBACK_TTL);
+        record.with_expiry(expiry.min(self.now + self.rules.max_ttl))
     }
 
     fn redate(&mut self, slots: &[Slot]) -> Result<StoreReply, StoreError> {
@@ -476,8 +497,9 @@ impl Verifier<'_> {
             let mut scan =
                 Scan::keys(keys.first(), keys.last(), MAX_RECORDS).unexpired_at(self.now);
             // Bound the scan, because an attacker can create any number of keys with the same first
-            // 64 bits.
-            for _ in 0..MAX_LISTED / MAX_RECORDS {
+            // 64 bits. A key can have as many tombstones as live subkeys.
+            let most = MAX_LISTED.max(2 * self.reader.0.max_subkeys as usize);
+            for _ in 0..most.div_ceil(MAX_RECORDS) {
                 let (entries, next) = self.reader.entries(&scan)?;
                 for (slot, entry) in entries {
                     if entry.replicas != segment.replicas || !is_wanted(entry.mark) {

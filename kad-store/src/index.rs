@@ -198,20 +198,25 @@ impl Index {
     /// Whether there are records under a prefix, expired records included.
     pub(crate) fn has(&self, prefix: Prefix) -> bool {
         let mut trees = self.trees.listed.values().chain([&self.trees.expired]);
-        trees.any(|tree| !tree.list(prefix, 1).is_empty())
+        trees.any(|tree| !tree.list(prefix.into(), 1).is_empty())
     }
 
     /// Whether a value or a chunk under a prefix is listed.
     pub(crate) fn has_value(&self, prefix: Prefix) -> bool {
         let chunks = self.trees.listed.get(&ReplicaClass::Chunk.to_u8());
         let mut trees = chunks.into_iter().chain([&self.trees.values]);
-        trees.any(|tree| !tree.list(prefix, 1).is_empty())
+        trees.any(|tree| !tree.list(prefix.into(), 1).is_empty())
     }
 
-    pub(crate) fn fingerprint(&self, Segment { replicas, prefix }: Segment) -> Fingerprint {
-        let tree = self.trees.listed.get(&replicas.to_u8());
-        tree.map(|tree| tree.fingerprint_of(prefix))
+    pub(crate) fn fingerprint(&self, segment: Segment) -> Fingerprint {
+        let tree = self.trees.listed.get(&segment.replicas.to_u8());
+        tree.map(|tree| tree.fingerprint_of(segment))
             .unwrap_or_default()
+    }
+
+    pub(crate) fn count(&self, segment: Segment) -> u32 {
+        let tree = self.trees.listed.get(&segment.replicas.to_u8());
+        tree.map_or(0, |tree| tree.count_of(segment) as u32)
     }
 
     pub(crate) fn list(&self, segment: Segment, leased_only: bool, limit: usize) -> Vec<Position> {
@@ -221,22 +226,18 @@ impl Index {
             &self.trees.listed
         };
         let tree = trees.get(&segment.replicas.to_u8());
-        tree.map(|tree| tree.list(segment.prefix, limit))
+        tree.map(|tree| tree.list(segment, limit))
             .unwrap_or_default()
     }
 
     /// The marks that no record of a segment covers. The memory needed is that of `marks`, however
     /// large the segment is.
-    pub(crate) fn missing(
-        &self,
-        Segment { replicas, prefix }: Segment,
-        marks: &[u128],
-    ) -> Vec<u128> {
-        let Some(tree) = self.trees.listed.get(&replicas.to_u8()) else {
+    pub(crate) fn missing(&self, segment: Segment, marks: &[u128]) -> Vec<u128> {
+        let Some(tree) = self.trees.listed.get(&segment.replicas.to_u8()) else {
             return marks.to_vec();
         };
         let mut missing: BTreeSet<u128> = marks.iter().copied().collect();
-        tree.visit(prefix, |held| {
+        tree.visit(segment, |held| {
             for wanted in [false, true].map(|is_expiring| listed_mark(held.mark(), is_expiring)) {
                 if covers(held.mark(), wanted) {
                     missing.remove(&wanted);

@@ -15,6 +15,9 @@ pub(crate) const TIMED_KEY_BYTES: usize = 8 + SLOT_BYTES;
 /// expiry:8 due:8 flags:1 class:1 ttl:4 length:4 mark:12 version:8 source:8 checksum:4
 const ENTRY_BYTES: usize = 58;
 
+/// is_kept:1 hides_until:8, before the checksum. Most entries have neither, and omit both.
+const EXTENSION_BYTES: usize = 9;
+
 /// A mark is the upper 96 bits of its `u128`.
 const MARK_BYTES: usize = 12;
 
@@ -87,7 +90,7 @@ impl Entry {
             | (u8::from(self.is_damaged) * IS_DAMAGED)
             | (u8::from(self.is_tombstone) * IS_TOMBSTONE)
             | (u8::from(self.is_index) * IS_INDEX);
-        let mut bytes = Vec::with_capacity(ENTRY_BYTES);
+        let mut bytes = Vec::with_capacity(ENTRY_BYTES + EXTENSION_BYTES);
         bytes.put_u64(self.expiry.as_secs());
         bytes.put_u64(self.due.as_secs());
         bytes.put_u8(flags);
@@ -99,6 +102,10 @@ impl Entry {
         bytes.put_slice(&self.mark.to_be_bytes()[..MARK_BYTES]);
         bytes.put_u64(self.version);
         bytes.put_u64(self.source.to_u64());
+        if self.is_kept || self.hides_until != UnixTime::default() {
+            bytes.put_u8(self.is_kept.into());
+            bytes.put_u64(self.hides_until.as_secs());
+        }
         bytes.extend(checksum(key, &bytes));
         bytes.into()
     }
@@ -118,9 +125,11 @@ impl Entry {
         let due = take_time(&mut bytes)?;
         let [flags, class] = take(&mut bytes)?;
         let ttl = Duration::from_secs(u32::from_be_bytes(take(&mut bytes)?).into());
-        Ok(Self {
+        let mut entry = Self {
             expiry,
             due,
+            is_kept: false,
+            hides_until: UnixTime::default(),
             lease_ttl: (flags & IS_LEASED != 0).then_some(ttl),
             is_held: flags & IS_ONLY_LEASED == 0,
             is_retained: flags & IS_RETAINED != 0,
@@ -136,7 +145,12 @@ impl Entry {
             mark: mark_from_bytes(take(&mut bytes)?),
             version: u64::from_be_bytes(take(&mut bytes)?),
             source: Source::new(u64::from_be_bytes(take(&mut bytes)?)),
-        })
+        };
+        if !bytes.is_empty() {
+            entry.is_kept = take(&mut bytes)? != [0];
+            entry.hides_until = take_time(&mut bytes)?;
+        }
+        Ok(entry)
     }
 
     /// The time under which each index by time lists the record; `None` if it does not.
@@ -222,7 +236,9 @@ mod tests {
             let is_protected = mark % 5 == 0;
             let is_unlisted = mark % 7 == 0;
             let mark = mark << 32;
-            let entry = Entry { expiry: s, due: t, lease_ttl, is_held, is_retained, is_protected, is_unlisted, is_damaged, is_tombstone, is_index, replicas, length, mark, version, source };
+            let is_kept = version % 3 == 0;
+            let hides_until = if version % 2 == 0 { t } else { UnixTime::default() };
+            let entry = Entry { expiry: s, due: t, is_kept, hides_until, lease_ttl, is_held, is_retained, is_protected, is_unlisted, is_damaged, is_tombstone, is_index, replicas, length, mark, version, source };
             prop_assert_eq!(Entry::from_bytes(&x, &entry.to_bytes(&x)).unwrap(), entry);
 
             let mut row = [&x[..], &entry.to_bytes(&x)].concat();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::protocol::Coverage;
-use kad_core::record::{RawRecord, Slot};
+use kad_core::record::Slot;
 use kad_core::replication::summary::{Fingerprint, MAX_PREFIX_BITS, Position, Prefix, Segment};
 use kad_core::{Duration, Key, Kind, UnixTime};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -71,7 +71,7 @@ impl Reader {
         entry: Entry,
     ) -> Result<Option<StoredRecord>, StoreError> {
         let body = self.0.tables()?.body(&slot)?;
-        let raw = body.and_then(|body| RawRecord::parse(body, entry.expiry).ok());
+        let raw = body.and_then(|body| entry.parse_unchecked(body));
         Ok(SlotContent { raw, entry }.into_stored(slot))
     }
 
@@ -239,12 +239,8 @@ impl Reader {
     #[must_use]
     pub fn has_overflow(&self, key: Key, kind: Kind, now: UnixTime) -> bool {
         // A store forgets its refusals when it is closed, but a full key still shows.
-        let segment = Segment {
-            replicas: kind.replicas(),
-            prefix: Prefix::new(key.to_limbs()[0], MAX_PREFIX_BITS),
-        };
         self.0.overflows.read().contains(key, kind, now)
-            || kind.has_subkeys() && self.0.index().fingerprint(segment).count >= self.0.max_subkeys
+            || kind.has_subkeys() && self.0.count_listed(key, kind) >= self.0.max_subkeys
     }
 
     /// Sets the time for the fingerprints and lists of all readers: expired records are left out,
@@ -312,6 +308,12 @@ impl Shared {
 
     pub(crate) fn index_mut(&self) -> RwLockWriteGuard<'_, Index> {
         self.index.write()
+    }
+
+    /// The number of listed records in the replica class of a kind whose keys begin like this key.
+    pub(crate) fn count_listed(&self, key: Key, kind: Kind) -> u32 {
+        let prefix = Prefix::new(key.to_limbs()[0], MAX_PREFIX_BITS);
+        self.index().count(Segment::new(kind.replicas(), prefix))
     }
 
     pub(crate) fn may_hold(&self, key: Key) -> bool {

@@ -65,7 +65,10 @@ pub struct StoredRecord {
     pub lease_ttl: Option<Duration>,
     /// Whether it is [retained](crate::Store::retain).
     pub is_retained: bool,
-    /// The subnet that stored or last republished it; [`Source::UNKNOWN`] for leased records.
+    /// Whether this node [keeps](Origin::Keep) it alive.
+    pub is_kept: bool,
+    /// The subnet that stored or last republished it. For a leased record, that is [`Source::UNKNOWN`], or the
+    /// client for which it is kept.
     pub source: Source,
 }
 
@@ -79,7 +82,7 @@ impl StoredRecord {
         let time = self.valid_at(now);
         let is_local = self.source == Source::UNKNOWN;
         let raw = self.with_valid_expiry(rules.max_ttl, now);
-        let last_second = raw.expiry() - Duration::from_secs(1);
+        let last_second = raw.valid_until() - Duration::from_secs(1);
 
         match Record::verify(raw.clone(), rules, time) {
             Err(_) if is_local && rules.is_postdated(&raw, time) => {
@@ -99,8 +102,8 @@ impl StoredRecord {
             (Some(date), Some(issued)) => issued.max(date - MAX_CLOCK_SKEW),
             _ => now,
         };
-        if self.lease_ttl.is_some() && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone()
-        {
+        let is_reissued = self.lease_ttl.is_some() && !self.is_kept;
+        if is_reissued && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone() {
             time.min(self.raw.expiry() - Duration::from_secs(1))
         } else {
             time
@@ -113,19 +116,21 @@ impl StoredRecord {
     /// recorded. It may be in the past, as leased values never expire, or further ahead than
     /// `max_ttl` if the clock was wrong. In both cases it becomes an hour from now, which
     /// lasts until the value is republished. A retained value has at least [`RETAINED_TTL`]
-    /// left.
+    /// left, and a kept record that has expired gets that hour too.
     #[must_use]
     pub fn with_valid_expiry(self, max_ttl: Duration, now: UnixTime) -> RawRecord {
         let Self {
             slot,
             raw,
             lease_ttl,
+            is_kept,
             ..
         } = self;
         if self.is_retained {
             return raw.with_expiry(raw.expiry().max(now + RETAINED_TTL).min(now + max_ttl));
         }
-        let has_ended = lease_ttl.is_some() && raw.expiry() <= now;
+        let is_extensible = is_kept || lease_ttl.is_some() && slot.kind == Kind::Immutable;
+        let has_ended = is_extensible && raw.expiry() <= now;
         let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_ttl;
         if has_ended || is_ahead {
             raw.with_expiry(now + FALLBACK_TTL.min(max_ttl))
@@ -143,8 +148,13 @@ pub struct Entry {
     /// When a leased record has to be republished; 0 for other records.
     pub due: UnixTime,
     /// The TTL of a record that this node publishes, in whole seconds; `None` for records of
-    /// other nodes.
+    /// other nodes. It is zero if this node keeps the record alive, and does not sign it again.
     pub lease_ttl: Option<Duration>,
+    /// Whether its lease [keeps](Origin::Keep) each version of the slot alive.
+    pub is_kept: bool,
+    /// The time until which a version that it has replaced is valid; 0 if there is none. Pairs have this
+    /// time in their bytes.
+    pub hides_until: UnixTime,
     /// Whether a write without a lease was acknowledged for it. It then stays until its expiry,
     /// also if a lease ends.
     pub is_held: bool,
@@ -168,12 +178,13 @@ pub struct Entry {
     pub mark: u128,
     /// Its [`version`](RawRecord::version), which keeps older versions out while it is damaged.
     pub version: u64,
-    /// The subnet that stored or last republished it; [`Source::UNKNOWN`] for leased records.
+    /// The subnet that stored or last republished it. For a leased record, that is [`Source::UNKNOWN`], or the
+    /// client for which it is kept.
     pub source: Source,
 }
 
-/// The remaining TTL of an immutable value whose recorded expiry is invalid.
-const FALLBACK_TTL: Duration = Duration::from_secs(3600);
+/// The remaining TTL of a leased record whose recorded expiry is invalid or has passed.
+pub(crate) const FALLBACK_TTL: Duration = Duration::from_secs(3600);
 
 /// The TTL with which a [retained](crate::Store::retain) value is served: 24 h, or the maximum
 /// TTL of the network if that is shorter.
@@ -186,6 +197,8 @@ impl Entry {
             expiry: raw.expiry(),
             due: UnixTime::default(),
             lease_ttl: None,
+            is_kept: false,
+            hides_until: UnixTime::default(),
             is_held: true,
             is_retained: raw.content() == Content::SHARED,
             is_protected: false,
@@ -201,8 +214,7 @@ impl Entry {
         }
     }
 
-    /// Whether the record stays until it is removed, whatever its expiry. A leased tombstone does
-    /// not.
+    /// Whether the record stays until it is removed, whatever its expiry.
     pub(crate) const fn is_permanent(&self) -> bool {
         self.is_retained || self.is_leased() || self.never_expires()
     }
@@ -218,10 +230,17 @@ impl Entry {
         !self.is_permanent() && !self.is_protected
     }
 
-    /// Whether this node republishes the record: it is leased, and is not a tombstone.
+    /// Whether this node republishes the record: it is leased, and is kept or is not a tombstone.
     #[must_use]
     pub const fn is_leased(&self) -> bool {
-        self.lease_ttl.is_some() && !self.is_tombstone
+        self.lease_ttl.is_some() && (self.is_kept || !self.is_tombstone)
+    }
+
+    /// Whether this node [signs the record again](kad_core::record::reissue) when it is due.
+    #[must_use]
+    pub fn is_reissued(&self) -> bool {
+        let is_only_kept = self.is_kept && self.lease_ttl == Some(Duration::ZERO);
+        self.is_leased() && !is_only_kept
     }
 
     /// Whether the record counts as absent at this time.
@@ -230,9 +249,12 @@ impl Entry {
         self.expiry <= now && !self.is_permanent()
     }
 
-    /// Whether this version is a tombstone in place of a value.
-    pub(crate) const fn deletes(&self, previous: &Self) -> bool {
-        self.is_tombstone && !previous.is_tombstone
+    /// Whether this version is a tombstone in place of a value, and takes no more space. The tombstone of a
+    /// typed record has a value too.
+    pub(crate) fn deletes(&self, previous: &Self) -> bool {
+        self.is_tombstone
+            && !previous.is_tombstone
+            && self.counted_bytes() <= previous.counted_bytes()
     }
 
     /// The bytes that count towards [`Limits::max_bytes`].

@@ -5,7 +5,8 @@
 //! and a *body* (its bytes). A record is *leased* if this node republishes it. A write takes four
 //! steps:
 //!
-//! 1. `put` compares the new record with the stored record and decides which version wins.
+//! 1. `put` compares the new record with the stored record and decides which version wins, and for
+//!    how long (`store/markers.rs`).
 //! 2. `write` builds the new entry, and `admit` (`store/admission.rs`) checks it against the
 //!    limits.
 //! 3. `change` adds the write to the current batch.
@@ -18,6 +19,7 @@ mod admission;
 mod conversion;
 mod damage;
 mod leases;
+mod markers;
 mod mend;
 mod prefetch;
 mod recovery;
@@ -35,13 +37,17 @@ use std::sync::atomic::AtomicBool;
 use bytes::Bytes;
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
-use kad_core::record::{Content, RawRecord, Slot, corrects_date, put_status};
-use kad_core::{Duration, Key, Kind, NodeId, Record, RecordError, Rules, UnixTime, Verdict};
+use kad_core::record::{
+    Content, RawRecord, Slot, breaks_condition, corrects_date, put_status, version_order,
+};
+use kad_core::{Key, Kind, NodeId, Record, RecordError, Rules, UnixTime, Verdict};
 use parking_lot::RwLock;
 
 use self::admission::Full;
 pub use self::conversion::SetAside;
 use self::damage::{Recheck, judge_against_damaged};
+use self::leases::Lease;
+use self::markers::{Lifespan, outlast};
 pub use self::prefetch::Prefetch;
 use self::prefetch::Prefetched;
 use self::scrub::Scrub;
@@ -88,7 +94,8 @@ const OPENING_ATTEMPTS: usize = 3;
 /// towards the [`Limits`] until [`expire`](Self::expire) deletes them, so call that method
 /// regularly.
 ///
-/// Leased records, which this node republishes, never expire locally unless they are tombstones. A
+/// Leased records, which this node republishes, never expire locally unless they are tombstones that are not
+/// [kept](Origin::Keep). A
 /// node therefore still has them after being offline for longer than their TTL. Their expiry time
 /// applies to the replicas on other nodes, and changes whenever the node republishes them.
 pub struct Store {
@@ -150,9 +157,8 @@ struct PendingChange {
 enum Version<'a> {
     /// A record whose bytes have to be written.
     New(&'a RawRecord),
-    /// The stored record with this expiry. The expiry of an immutable value is not a part of its
-    /// bytes.
-    Stored(Entry, UnixTime),
+    /// The stored record, of which only the entry changes.
+    Stored(Entry),
 }
 
 /// A write to one slot.
@@ -162,23 +168,34 @@ struct SlotWrite<'a> {
     /// The current entry of the slot.
     before: Option<Entry>,
     version: Version<'a>,
+    lifespan: Lifespan,
     origin: Origin,
     /// The time until which the writer wants the record to last.
     requested: UnixTime,
     /// Whether the write ends a lease of the slot.
     ends_lease: bool,
+    /// Whether the record has a horizon, so that a lease keeps it.
+    has_horizon: bool,
+    /// Whether the record has another version or value than the stored record.
+    is_overwrite: bool,
 }
 
 impl SlotWrite<'_> {
-    /// A new expiry for a stored immutable value.
-    const fn extension(slot: Slot, stored: Entry, origin: Origin, expiry: UnixTime) -> Self {
+    /// A new expiry for a stored record.
+    fn extension(slot: Slot, stored: Entry, origin: Origin, expiry: UnixTime) -> Self {
         Self {
             slot,
             before: Some(stored),
-            version: Version::Stored(stored, expiry),
+            version: Version::Stored(stored),
+            lifespan: Lifespan {
+                expiry: stored.expiry.max(expiry),
+                ..Lifespan::of(&stored)
+            },
             origin,
             requested: expiry,
             ends_lease: false,
+            has_horizon: false,
+            is_overwrite: false,
         }
     }
 }
@@ -314,14 +331,15 @@ impl Store {
     ///
     /// # When a limit is reached
     /// The verdict is `Full` or `KeyFull`, and the slot does not change. Unexpired records are
-    /// never evicted, with one exception: if a key has reached its subkey limit, a tombstone is
-    /// evicted to admit a live record.
+    /// never evicted, with one exception: if a key has reached its subkey limit, a withdrawal whose
+    /// announcement has expired is evicted to admit a live record.
     ///
     /// | record | needs |
     /// |---|---|
     /// | new, or larger than the stored version | free space outside of the [reserve](Limits::reserve), disk space, a [quota](kad_core::limits::Quotas::admits) |
     /// | new, signed, and at most 2 KiB | the same, but it may use the reserve |
-    /// | a later expiry, or a version that is not larger | a [quota for republications](kad_core::limits::Quotas::admits_republication) |
+    /// | a new version that is not larger, from the subnet that is charged for the slot | nothing |
+    /// | a later expiry, or another version that is not larger | a [quota for republications](kad_core::limits::Quotas::admits_republication) |
     /// | a tombstone for a stored record | nothing; it counts for the subnet of that record, not for its sender |
     /// | an entry of the [shared set](Self::with_shared_set) | nothing |
     ///
@@ -358,10 +376,14 @@ impl Store {
         // must not block local writes.
         let is_local = matches!(
             put.origin,
-            Origin::Lease { .. } | Origin::Peer(Source::UNKNOWN) | Origin::ReadRepair(_)
+            Origin::Lease { .. }
+                | Origin::Keep { .. }
+                | Origin::Peer(Source::UNKNOWN)
+                | Origin::ReadRepair(_)
         );
-        let visible =
-            old.filter(|old| !is_local || slot.kind == Kind::Immutable || old.entry.expiry > now);
+        let is_served =
+            |entry: Entry| slot.kind == Kind::Immutable || entry.is_kept || entry.expiry > now;
+        let visible = old.filter(|old| !is_local || is_served(old.entry));
         let old_raw = visible.and_then(|old| old.raw.as_ref());
         let damaged = visible.filter(|old| old.raw.is_none()).map(|old| old.entry);
         let verdict = match damaged {
@@ -369,26 +391,25 @@ impl Store {
             None => self.judge(old_raw, put),
         };
 
+        if verdict != Verdict::Stored {
+            return match visible.zip(old_raw) {
+                Some((old, raw)) => self.extend_winner(old.entry, raw, put, verdict),
+                None => Ok(verdict),
+            };
+        }
+
         // Work out what to write. If the stored bytes stay the same, only the entry is updated.
+        let new = put.record.as_raw();
         let is_same = |stored: &&SlotContent| {
-            let bytes = stored.raw.as_ref().map(RawRecord::as_bytes);
-            bytes == Some(put.record.as_bytes())
+            stored.raw.as_ref().map(RawRecord::as_bytes) == Some(new.as_bytes())
         };
-        // The replica that restores an immutable value may expire sooner than the value did.
-        let earlier_expiry = damaged.map_or(expiry, |entry| entry.expiry);
-        let new_raw = put.record.as_raw().with_expiry(expiry.max(earlier_expiry));
-        let version = match (verdict, old.filter(|_| old_raw.is_some()), put.origin) {
-            (Verdict::Stored, ..) => match stored.as_ref().filter(is_same) {
-                Some(same) => Version::Stored(same.entry, expiry),
-                None => Version::New(&new_raw),
-            },
-            (Verdict::Unchanged, Some(old), Origin::Lease { .. } | Origin::Republished { .. }) => {
-                Version::Stored(old.entry, old.entry.expiry)
-            }
-            (Verdict::Unchanged, Some(_), Origin::Peer(_) | Origin::ReadRepair(_)) => {
-                return self.hold(slot).map(|()| verdict);
-            }
-            _ => return Ok(verdict),
+        let version = match stored.as_ref().filter(is_same) {
+            Some(same) => Version::Stored(same.entry),
+            None => Version::New(new),
+        };
+        let lifespan = match visible {
+            Some(old) => self.succeed(&old.entry, old_raw, new),
+            None => Lifespan::until(expiry),
         };
 
         let old_version = old.and_then(|old| old.raw.as_ref());
@@ -403,11 +424,14 @@ impl Store {
         let replaces_version = old.is_some() && matches!(slot.kind, Kind::Signed | Kind::KeyValue);
         let change = SlotWrite {
             slot,
-            before: stored.map(|stored| stored.entry),
+            before: stored.as_ref().map(|stored| stored.entry),
             version,
+            lifespan,
             origin: put.origin,
-            requested: put.record.end(),
+            requested: put.record.end().min(expiry),
             ends_lease: is_overwritten || follows_deletion,
+            has_horizon: new.has_horizon(),
+            is_overwrite: old_raw.is_some_and(|old| version_order(old, new).is_ne()),
         };
         let refusal = self.write(change)?;
 
@@ -426,10 +450,44 @@ impl Store {
                 .overflows
                 .write()
                 .insert(slot.key, slot.kind, expiry);
-        } else if replaces_version && verdict == Verdict::Stored {
+        } else if replaces_version {
             self.shared.overflows.write().remove(slot.key, slot.kind);
         }
         Ok(refusal.unwrap_or(verdict))
+    }
+
+    /// Updates the entry of a `stored` record that `put` has not replaced, and returns the final verdict.
+    fn extend_winner(
+        &mut self,
+        entry: Entry,
+        stored: &RawRecord,
+        put: Put<'_>,
+        verdict: Verdict,
+    ) -> Result<Verdict, StoreError> {
+        let slot = put.record.slot();
+        let is_lease = !matches!(put.origin, Origin::Peer(_) | Origin::ReadRepair(_));
+        let lifespan = outlast(&entry, stored, put.record);
+        let is_needed = if is_lease {
+            verdict == Verdict::Unchanged
+        } else {
+            lifespan != Lifespan::of(&entry)
+        };
+        if !is_needed {
+            if verdict == Verdict::Unchanged {
+                self.hold(slot)?;
+            }
+            return Ok(verdict);
+        }
+
+        let refusal = self.write(SlotWrite {
+            lifespan,
+            requested: put.record.end().min(put.record.expiry()),
+            has_horizon: stored.has_horizon(),
+            ..SlotWrite::extension(slot, entry, put.origin, lifespan.expiry)
+        })?;
+        Ok(refusal
+            .filter(|_| verdict == Verdict::Unchanged)
+            .unwrap_or(verdict))
     }
 
     /// Records that a leased immutable value was republished with this expiry, like a
@@ -450,10 +508,7 @@ impl Store {
             return Ok(Verdict::Unchanged);
         };
 
-        let change = SlotWrite {
-            version: Version::Stored(old, old.expiry.max(expiry)),
-            ..SlotWrite::extension(slot, old, origin, expiry)
-        };
+        let change = SlotWrite::extension(slot, old, origin, expiry);
         if let Some(refusal) = self.write(change)? {
             Ok(refusal)
         } else if expiry > old.expiry {
@@ -516,37 +571,23 @@ impl Store {
             slot,
             before,
             version,
+            lifespan,
             origin,
-            requested,
-            ends_lease,
+            ..
         } = write;
         let now = self.totals.now();
         let old = before.filter(|old| !old.has_expired(now));
 
-        // Decide whether the slot is leased after this write, when it is due, and whose quota it is
-        // charged to. Leased records are always charged to this node (`Source::UNKNOWN`).
-        let lease = old
-            .filter(|_| !ends_lease)
-            .and_then(|old| old.lease_ttl.map(|ttl| (ttl, old)));
-        let ttl = Duration::from_secs(requested.secs_since(now).min(u32::MAX.into()));
-        let (lease_ttl, due, source) = match (origin, lease) {
-            (Origin::Lease { due } | Origin::Republished { due }, _) => {
-                let longest = lease.map_or(ttl, |(leased, _)| leased.max(ttl));
-                (Some(longest), due, Source::UNKNOWN)
-            }
-            // A peer's write never postpones the republishing of a lease. If the new version
-            // expires sooner, the lease becomes due no later than halfway through the new TTL.
-            (Origin::Peer(_) | Origin::ReadRepair(_), Some((leased, old)))
-                if requested < old.expiry =>
-            {
-                (Some(leased), old.due.min(now + ttl / 2), Source::UNKNOWN)
-            }
-            (Origin::Peer(_) | Origin::ReadRepair(_), Some((leased, old))) => {
-                (Some(leased), old.due, Source::UNKNOWN)
-            }
-            (Origin::Peer(source) | Origin::ReadRepair(source), None) => {
-                (None, UnixTime::default(), source)
-            }
+        // A record without a lease is charged to the subnet that has asked for its expiry.
+        let lease = Lease::after(&write, old, now);
+        let lease_ttl = lease.map(|lease| lease.ttl);
+        let due = lease.map_or(UnixTime::default(), |lease| lease.due);
+        let is_kept = lease.is_some_and(|lease| lease.is_kept);
+        let source = match (origin, lease, version) {
+            (_, Some(lease), _) => lease.source,
+            (_, None, Version::Stored(stored)) if stored.expiry == lifespan.expiry => stored.source,
+            (Origin::Peer(source) | Origin::ReadRepair(source), None, _) => source,
+            _ => Source::UNKNOWN,
         };
 
         // Build the entry. `is_held` records that the slot was also written as an ordinary replica,
@@ -558,8 +599,11 @@ impl Store {
             Version::New(raw) => {
                 let replica = Entry::of(raw);
                 let entry = Entry {
+                    expiry: lifespan.expiry,
+                    hides_until: lifespan.hides_until,
                     due,
                     lease_ttl,
+                    is_kept,
                     is_held,
                     is_retained: replica.is_retained || old.is_some_and(|old| old.is_retained),
                     is_protected,
@@ -570,11 +614,13 @@ impl Store {
                 };
                 (entry, Some(raw.as_bytes().clone()))
             }
-            Version::Stored(stored, expiry) => (
+            Version::Stored(stored) => (
                 Entry {
-                    expiry,
+                    expiry: lifespan.expiry,
+                    hides_until: lifespan.hides_until,
                     due,
                     lease_ttl,
+                    is_kept,
                     is_held,
                     is_protected,
                     is_unlisted: false,
@@ -598,7 +644,14 @@ impl Store {
             entry.source = old.source;
         }
 
-        let obsolete = match self.admit(&slot, before, &entry)? {
+        if let Origin::Keep { keeper, .. } = origin
+            && !self.may_keep(keeper, old, &entry)
+        {
+            self.count_refusal(Full::Quota);
+            return Ok(Some(Verdict::Full));
+        }
+
+        let obsolete = match self.admit(&slot, before, &entry, write.is_overwrite)? {
             Ok(obsolete) => obsolete,
             Err(full) => {
                 self.count_refusal(full);
@@ -653,6 +706,12 @@ impl Store {
     /// *postdated*, that is, dated in the future according to the local clock.
     fn judge(&self, old: Option<&RawRecord>, put: Put<'_>) -> Verdict {
         let verdict = (self.put_rule)(old, put.record, put.expected);
+        let is_overruled = |old: &RawRecord| {
+            put.expected == Some(old.version()) && breaks_condition(put.record, old)
+        };
+        if matches!(put.origin, Origin::ReadRepair(_)) && old.is_some_and(is_overruled) {
+            return Verdict::Stored;
+        }
         let (Some(old), Some(rules)) = (old, &self.rules) else {
             return verdict;
         };
@@ -665,7 +724,10 @@ impl Store {
                 && rules.is_postdated(old, self.totals.now())
                 && !rules.is_postdated(old, put.latest_clock)
         };
-        if verdict == Verdict::Stored && put.record.expiry() < old.expiry() && may_be_behind() {
+        if verdict == Verdict::Stored
+            && put.record.valid_until() < old.valid_until()
+            && may_be_behind()
+        {
             return Verdict::Refused(RecordError::Expired);
         }
 
@@ -985,11 +1047,11 @@ impl Store {
             .get(slot)
             .and_then(|changed| changed.body.clone())
         {
-            Some(body) => RawRecord::parse(body, entry.expiry).ok(),
+            Some(body) => entry.parse_unchecked(body),
             // A republication may have changed the expiry since the prefetch.
-            None if let Some(raw) = self.prefetched.records.get(slot) => raw
-                .as_ref()
-                .and_then(|raw| RawRecord::parse(raw.as_bytes().clone(), entry.expiry).ok()),
+            None if let Some(raw) = self.prefetched.records.get(slot) => {
+                raw.as_ref().map(|raw| raw.with_expiry(entry.expiry))
+            }
             None => self.tables.record(slot, &entry)?,
         };
         Ok(Some(SlotContent { raw, entry }))

@@ -263,8 +263,14 @@ pub(crate) fn after(key: &[u8]) -> Vec<u8> {
 impl Entry {
     /// Parses a record; `None` if these are not the bytes that were written with this entry.
     fn parse(&self, body: Bytes) -> Option<RawRecord> {
-        let raw = RawRecord::parse(body, self.expiry).ok()?;
+        let raw = self.parse_unchecked(body)?;
         (raw.expiry() == self.expiry && raw.mark() == self.mark).then_some(raw)
+    }
+
+    /// Parses a record, and gives it the expiry of this entry.
+    pub(crate) fn parse_unchecked(&self, body: Bytes) -> Option<RawRecord> {
+        let raw = RawRecord::parse(body, self.expiry).ok()?;
+        Some(raw.with_expiry(self.expiry))
     }
 }
 
@@ -275,6 +281,7 @@ impl SlotContent {
             due,
             lease_ttl,
             is_retained,
+            is_kept,
             source,
             ..
         } = self.entry;
@@ -285,6 +292,7 @@ impl SlotContent {
             due,
             lease_ttl,
             is_retained,
+            is_kept,
             source,
         })
     }

@@ -65,7 +65,7 @@ fn commit(store: &mut Store, put: Put<'_>) -> Verdict {
 
 fn listed(store: &Store, replicas: ReplicaClass) -> u32 {
     let prefix = Prefix::ALL;
-    let fingerprint = store.reader().fingerprint(Segment { replicas, prefix });
+    let fingerprint = store.reader().fingerprint(Segment::new(replicas, prefix));
     fingerprint.unwrap().count
 }
 

@@ -102,7 +102,7 @@ impl<A: Address> Cluster<A> {
             let prefixes = responsibilities_among(self.id, &holders, self.config.k);
             prefixes
                 .into_iter()
-                .map(move |prefix| Segment { replicas, prefix })
+                .map(move |prefix| Segment::new(replicas, prefix))
         };
         let classes = optional.chain([ReplicaClass::All]);
         let mut segments = Vec::from_iter(classes.flat_map(of_class));

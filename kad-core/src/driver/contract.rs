@@ -369,7 +369,7 @@ fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
         (_, StoreReply::Failed)
         | (StoreOp::Get { .. }, StoreReply::Found { .. })
         | (StoreOp::Check { .. }, StoreReply::Checked(_))
-        | (StoreOp::EndLease { .. }, StoreReply::LeaseEnded)
+        | (StoreOp::EndLease { .. } | StoreOp::Release { .. }, StoreReply::LeaseEnded)
         | (StoreOp::LoadRoster, StoreReply::Roster { .. })
         | (StoreOp::SaveRoster { .. }, StoreReply::RosterSaved)
         | (StoreOp::ListPairs { .. }, StoreReply::Pairs { .. })

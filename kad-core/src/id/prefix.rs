@@ -8,8 +8,7 @@ pub const PART_BITS: u8 = 4;
 /// Parts into which a prefix is split.
 pub const PARTS: usize = 1 << PART_BITS;
 
-/// The maximum length of a prefix in bits. Records whose keys share their first 64 bits are always
-/// compared together; usually they have the same key.
+/// The maximum length of a prefix in bits.
 pub const MAX_PREFIX_BITS: u8 = 64;
 
 /// All keys that begin with some bits.

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::limits::source::Source;
 use crate::record::{
-    Content, KeyValueVersion, MAX_CLOCK_SKEW, ReplicaClass, Slot, chosen_key, immutable_key,
-    next_version, signed_key,
+    Content, KeyValueVersion, MAX_CLOCK_SKEW, MAX_HORIZON, ReplicaClass, Slot, Terms, chosen_key,
+    immutable_key, next_version, provider_subkey, signed_key,
 };
 use crate::{Announcement, Duration, Key, Keypair, Kind, Record, RecordError, Rules, UnixTime};
 
@@ -46,11 +46,13 @@ pub enum Draft {
         provider: Arc<Keypair>,
         /// The key of the provided content.
         key: Key,
+        /// A name of up to 64 bytes that distinguishes the announcements of the provider under this key.
+        instance: Bytes,
         /// The payload, of at most 1 KiB; `None` withdraws the announcement.
         payload: Option<Bytes>,
     },
     /// A finished record, such as a [typed](Record::typed) record or a record that another program
-    /// has signed. It keeps its own expiry.
+    /// has signed. It keeps its own dates.
     Record(Record),
 }
 
@@ -78,10 +80,15 @@ impl Draft {
             Self::Signed { owner, salt, .. } => {
                 Slot::new(signed_key(owner.node_id(), salt), Kind::Signed)
             }
-            Self::Provider { provider, key, .. } => Slot {
+            Self::Provider {
+                provider,
+                key,
+                instance,
+                ..
+            } => Slot {
                 key: *key,
                 kind: Kind::Provider,
-                subkey: provider.node_id().into(),
+                subkey: provider_subkey(provider.node_id(), instance),
             },
             Self::Record(record) => record.slot(),
         }
@@ -100,19 +107,19 @@ impl Draft {
     }
 
     /// Builds and signs the record that follows `previous`.
-    ///
-    /// `version` is used unless the draft specifies a version. A key-value pair is readable for
-    /// `ttl`, but its holders keep it at least until `outlives`. That time applies to a signed record
-    /// only if it is [`UnixTime::NEVER`].
     pub(crate) fn sign(
         &self,
         previous: Option<&Record>,
-        version: u64,
-        outlives: UnixTime,
-        ttl: Duration,
+        next: NextVersion,
         rules: &Rules,
-        now: UnixTime,
     ) -> Result<Record, RecordError> {
+        let NextVersion {
+            version,
+            issued: now,
+            ttl,
+            outlives,
+            mut terms,
+        } = next;
         match self {
             Self::Immutable(value) => Record::immutable(value, now + ttl, rules, now),
             Self::Pair { writer, key, .. } => {
@@ -144,14 +151,29 @@ impl Draft {
             } => {
                 let mut signed = next_version(previous, salt, self.value(), ttl, rules, now);
                 signed.version = chosen.unwrap_or(version);
-                if outlives != UnixTime::NEVER {
-                    return Record::signed(owner, &signed, rules, now);
+                if ttl == Duration::MAX || terms.has_horizon {
+                    signed.expiry = (now + ttl).max(signed.issued);
+                } else if signed.value.is_none()
+                    && let Some(previous) = previous.filter(|previous| previous.has_horizon())
+                    && previous.end() > signed.expiry
+                {
+                    // A keeper that has never seen the value must know how long to keep its deletion.
+                    signed.expiry = previous.end().min(signed.issued + MAX_HORIZON);
+                    terms.has_horizon = true;
                 }
 
-                signed.expiry = signed.expiry.max(now + ttl);
-                Record::signed_until(owner, &signed, outlives, rules, now)
+                // The put fails with a conflict if the caller's version is not a successor.
+                terms
+                    .condition
+                    .take_if(|expected| *expected >= signed.version);
+                Record::signed_with(owner, &signed, terms, rules, now)
             }
-            Self::Provider { provider, key, .. } => {
+            Self::Provider {
+                provider,
+                key,
+                instance,
+                ..
+            } => {
                 let announcement = Announcement {
                     key: *key,
                     version,
@@ -159,17 +181,44 @@ impl Draft {
                     expiry: now + ttl,
                     payload: self.value(),
                 };
-                Record::provider(provider, &announcement, rules, now)
+                Record::provider_instance(provider, instance, &announcement, rules, now)
             }
             Self::Record(record) => Ok(record.clone()),
         }
     }
 }
 
+/// What a put has chosen for the record that it signs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NextVersion {
+    /// The version, unless the draft specifies one.
+    pub(crate) version: u64,
+    pub(crate) issued: UnixTime,
+    /// The time for which the record is readable; [`Duration::MAX`] if it is permanent.
+    pub(crate) ttl: Duration,
+    /// The time until which a key-value pair has to be valid.
+    pub(crate) outlives: UnixTime,
+    pub(crate) terms: Terms,
+}
+
 impl From<Record> for Draft {
     fn from(record: Record) -> Self {
         Self::Record(record)
     }
+}
+
+/// On whose behalf a node [keeps](PutOptions::keep) a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Keeper {
+    /// Its own application.
+    Application,
+    /// The client of a gateway.
+    Client {
+        /// The subnet of the client, which gets a [quota](crate::limits::Quotas) of the limit.
+        source: Source,
+        /// The most records that the node keeps for all clients together.
+        limit: u32,
+    },
 }
 
 /// The options of a put.
@@ -181,6 +230,11 @@ pub struct PutOptions {
     /// [stays](crate::operation::Retention) until it is overwritten, and so does a signed record among
     /// trusted nodes. Other records last for [`DEFAULT_TTL`]. A deletion ignores this option.
     pub ttl: Option<Duration>,
+    /// In place of a TTL, the time for which a signed record is valid: up to [`MAX_HORIZON`].
+    ///
+    /// Trusted nodes store the record for that long. The holders of an open network store it for the
+    /// maximum TTL at a time, and any node can [`republish`](Self::republish) it without its key.
+    pub horizon: Option<Duration>,
     /// Whether this node takes a *lease*: it keeps a replica, and stores the record again before it
     /// expires. The TTL must then be at least 10 s. Default false.
     ///
@@ -188,6 +242,10 @@ pub struct PutOptions {
     /// permanent records are the exception: a version that is not republished ends the previous lease. A deletion
     /// ends the lease of any kind.
     pub republish: bool,
+    /// Takes a lease on a [`Draft::Record`] that *keeps* its slot alive without a key: the lease passes to
+    /// each later version, also to a tombstone, and ends when no version that it has seen is valid. Bulk
+    /// writes do not support this option. Default `None`.
+    pub keep: Option<Keeper>,
     /// The number of acknowledgements that the put needs to succeed. Defaults to the [quorum
     /// rule](crate::quorum).
     ///
@@ -204,13 +262,16 @@ pub struct PutOptions {
     /// The put asks all holders, and succeeds if it reaches a quorum and no holder has a newer
     /// version afterwards. This detects concurrent writers but does not elect a winner: every
     /// writer may get a conflict, and a value may prevail even though its put reported a conflict.
+    ///
+    /// In an open network, the put [signs](crate::record::RawRecord::condition) the condition. A finished
+    /// record with a signed condition is always a compare-and-swap.
     pub expected: Option<u64>,
     /// Caps the replication factor that is used to decide whether the put has succeeded. The record
     /// is still replicated according to its own class. Default [`ReplicaClass::All`].
     pub replication_factor: ReplicaClass,
     /// The client on whose behalf a gateway writes a [`Draft::Record`]. The record is charged to
-    /// this client's quota in the local store, is never permanent, and neither begins nor ends a
-    /// lease. Bulk writes do not support this option. Default: this node writes for itself.
+    /// this client's quota in the local store, takes space for at most the maximum TTL, and neither
+    /// begins nor ends a lease. Bulk writes do not support this option. Default: this node writes for itself.
     pub client: Option<Source>,
 }
 
@@ -225,6 +286,14 @@ impl PutOptions {
     pub fn ttl(self, ttl: impl Into<Option<Duration>>) -> Self {
         Self {
             ttl: ttl.into(),
+            ..self
+        }
+    }
+
+    /// Sets `horizon`.
+    pub fn horizon(self, horizon: impl Into<Option<Duration>>) -> Self {
+        Self {
+            horizon: horizon.into(),
             ..self
         }
     }

@@ -392,6 +392,9 @@ pub enum Read {
     AtLeast(u64),
     /// Like `Quorum`, but all of the k closest nodes are asked.
     All,
+    /// Like `Quorum`, for the next 64 or so subkeys after this cursor, in ascending order. `None` starts
+    /// with the smallest subkey. The result has the [next cursor](crate::outcome::Found::next).
+    Page(Option<Subkey>),
     /// When this many providers are known and a quorum has answered, or no node is left to ask.
     Providers(usize),
     /// When all of the k closest nodes have been asked. They send digests only. Counts replicas.
@@ -478,7 +481,8 @@ pub enum StoreReply {
     SetAside(u64),
     /// To [`StoreOp::Check`](crate::StoreOp::Check).
     Checked(Approval),
-    /// To [`StoreOp::EndLease`](crate::StoreOp::EndLease): the change is durable.
+    /// To [`StoreOp::EndLease`](crate::StoreOp::EndLease) and
+    /// [`StoreOp::Release`](crate::StoreOp::Release): the change is durable.
     LeaseEnded,
     /// The operation failed. The core needs no reason.
     Failed,
@@ -541,11 +545,10 @@ impl Leased {
         }
     }
 
-    /// The time at which the republished replicas [end](crate::record::RawRecord::end).
-    #[must_use]
-    pub fn expiry(&self) -> UnixTime {
+    /// The time by which the record has to be republished again.
+    pub(crate) fn lapses(&self, now: UnixTime) -> UnixTime {
         match self {
-            Self::Record(record) => record.end(),
+            Self::Record(record) => record.lapses(now),
             Self::Unread(value) => value.expiry,
         }
     }

@@ -9,7 +9,7 @@ use crate::interface::retention::Retention;
 use crate::protocol::message::Failure;
 use crate::quorum::{ReplicaCount, Shortfall};
 use crate::record::{Record, Verdict};
-use crate::{Contact, Duration, Key, NetworkKind, NodeId, QueryId, UnixTime};
+use crate::{Contact, Duration, Key, NetworkKind, NodeId, QueryId, Subkey, UnixTime};
 
 /// A query that has ended. Each query ends exactly once, unless it is cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,7 +102,7 @@ pub struct Found<A> {
     /// The records found: the newest version of each subkey; none for
     /// [`Read::CountReplicas`](crate::Read::CountReplicas).
     pub records: Vec<Record>,
-    /// The withdrawals of providers, which are not among `records`.
+    /// The tombstones and the ended versions of a kind with subkeys, which are not among `records`.
     pub withdrawals: Vec<Record>,
     /// The nodes that reported a replica.
     pub holders: Vec<Holder<A>>,
@@ -110,6 +110,9 @@ pub struct Found<A> {
     /// confirmed, if it has ended with enough providers, at a limit or at its timeout, or if a
     /// response [was partial](crate::protocol::Coverage::Partial).
     pub is_complete: bool,
+    /// The cursor for the next [`Read::Page`](crate::Read::Page); `None` after the last page, and for
+    /// other reads.
+    pub next: Option<Subkey>,
     /// Whether the newest version may be at fewer holders than a quorum of its cluster.
     pub(crate) is_spreading: bool,
     /// Why the read is not confirmed; `None` if it is.
@@ -135,6 +138,8 @@ pub struct Written<A> {
     pub version: u64,
     /// When the record ends, unless it is republished; [`UnixTime::NEVER`] if it is permanent.
     pub expires: UnixTime,
+    /// The time until which any node can keep the record alive, if it has a horizon.
+    pub horizon: Option<UnixTime>,
     /// What keeps the record in the network.
     pub retention: Retention,
     /// The version of the live value that the put has replaced or deleted. Only the writes of

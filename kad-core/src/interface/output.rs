@@ -4,6 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::id::prefix::Prefix;
+use crate::interface::draft::Keeper;
 use crate::interface::outcome::{self, Finished};
 use crate::interface::put_error::PutError;
 use crate::limits::source::Source;
@@ -80,6 +81,12 @@ pub enum StoreOp {
     },
     /// End the lease of a record, which stays until it expires.
     EndLease {
+        /// The slot of the record.
+        slot: Slot,
+    },
+    /// End the lease of a record that needs no republishing any more: it is permanent, or is no longer
+    /// valid. A lease that [keeps](Origin::Keep) the slot alive ends only if no version that it has seen is valid.
+    Release {
         /// The slot of the record.
         slot: Slot,
     },
@@ -223,11 +230,21 @@ pub enum Origin {
     Peer(Source),
     /// A read of this node has found newer versions at a peer. As with [`Peer`](Self::Peer), except
     /// that the lease of an overwritten pair ends even if the store has no space for the new version.
+    /// An entry with an expected version also replaces that version, if it
+    /// [breaks its condition](crate::record::breaks_condition).
     ReadRepair(Source),
     /// This node leases the records.
     Lease {
         /// When they are due to be republished.
         due: UnixTime,
+    },
+    /// This node leases the records in order to [keep](crate::operation::PutOptions::keep) them. A
+    /// [lease](Self::Lease) of a record with a horizon does that too.
+    Keep {
+        /// When they are due to be republished.
+        due: UnixTime,
+        /// On whose behalf.
+        keeper: Keeper,
     },
     /// This node has republished the records. If a slot is no longer leased, nothing changes, and
     /// the verdict is [`Verdict::Unchanged`](crate::Verdict::Unchanged).

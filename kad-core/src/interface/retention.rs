@@ -11,8 +11,9 @@
 //! | with a TTL | expires at its end, or with its predecessor | expires after the maximum TTL |
 //! | with a TTL, republished | never expires, as its writer may return at any time | expires after the maximum TTL |
 //!
-//! Among trusted nodes, the first two rows apply to signed records too. A signed record with a TTL
-//! expires at its end, unless it hides a version that never expires.
+//! Among trusted nodes, the first two rows apply to signed records too. A record with a horizon
+//! expires then, or in an open network after the maximum TTL. The holders of any kind keep a version for as
+//! long as the versions that it has replaced.
 
 use crate::{Duration, Kind};
 

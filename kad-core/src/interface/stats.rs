@@ -158,11 +158,15 @@ impl Refused {
                 | RecordError::UnknownVersion
                 | RecordError::UnknownKind
                 | RecordError::BadKeyLength => &mut self.malformed,
-                RecordError::TooLarge | RecordError::SaltTooLong => &mut self.too_large,
+                RecordError::TooLarge | RecordError::SaltTooLong | RecordError::InstanceTooLong => {
+                    &mut self.too_large
+                }
                 RecordError::WrongKey => &mut self.wrong_key,
                 RecordError::BadSignature | RecordError::Invalid(_) => &mut self.forged,
                 RecordError::Expired => &mut self.expired,
-                RecordError::BadTtl | RecordError::NotACluster => &mut self.bad_ttl,
+                RecordError::BadTtl | RecordError::BadHorizon | RecordError::NotACluster => {
+                    &mut self.bad_ttl
+                }
                 RecordError::FromTheFuture => &mut self.future,
                 RecordError::Denied => &mut self.denied,
                 RecordError::Postponed => &mut self.postponed,

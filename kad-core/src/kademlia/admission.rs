@@ -417,6 +417,6 @@ impl<A: Address> Kademlia<A> {
 fn is_valid_comparison(parts: &[(Segment, Fingerprint)]) -> bool {
     (1..=MAX_COMPARED).contains(&parts.len())
         && parts.is_sorted_by(|(a, _), (b, _)| {
-            (a.replicas, a.prefix.last()) < (b.replicas, b.prefix.first())
+            (a.replicas, a.positions().end()) < (b.replicas, b.positions().start())
         })
 }

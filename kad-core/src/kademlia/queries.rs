@@ -154,6 +154,7 @@ impl<A: Address> Kademlia<A> {
                             quorum: wait.replicas(),
                         },
                         client: None,
+                        keep: None,
                     }),
                 );
             }
@@ -293,7 +294,9 @@ impl<A: Address> Kademlia<A> {
             quorum,
         } = search;
         let mut request = record_query(key, kind);
-        if kind.has_subkeys() {
+        if let Read::Page(after) = read {
+            request.after = after;
+        } else if kind.has_subkeys() {
             // Without a random start, all readers would find the smallest subkeys.
             request.after = Some(Subkey::from_limbs([(); 4].map(|()| self.rng.next_u64())));
         }
@@ -310,7 +313,7 @@ impl<A: Address> Kademlia<A> {
             // request finds a fast holder.
             Read::First => config.parallelism_near = self.config.alpha + 1,
             // These reads limit their requests by their quorum.
-            Read::Quorum | Read::AtLeast(_) | Read::All | Read::Providers(_) => {}
+            Read::Quorum | Read::AtLeast(_) | Read::All | Read::Page(_) | Read::Providers(_) => {}
         }
 
         // One replica of an immutable value is enough, so its read need not wait for a roster.
@@ -331,10 +334,8 @@ impl<A: Address> Kademlia<A> {
         if read == Read::First || read == Read::Quorum && quorum == Some(1) {
             lookup.ask_one_first();
         }
-        (
-            self.read_task(&lookup, request, read, Some(id), quorum),
-            lookup,
-        )
+        let task = self.read_task(&lookup, request, read, Some(id), quorum);
+        (Task::FindValue(task), lookup)
     }
 
     pub(super) fn read_task(
@@ -344,7 +345,7 @@ impl<A: Address> Kademlia<A> {
         read: Read,
         operation: Option<QueryId>,
         quorum: Option<usize>,
-    ) -> Task<A> {
+    ) -> FindValueTask<A> {
         let k = self.config.k;
         let defence = SybilDefence::new(request.key, k, self.size_for_sybil_defence());
         let policy = ReadPolicy {
@@ -355,9 +356,10 @@ impl<A: Address> Kademlia<A> {
             k,
             chunk_replicas: self.config.chunk_replicas,
             network: self.config.policy(),
+            now: self.now.unix,
         };
         let voters = self.voters(lookup, true);
-        Task::FindValue(FindValueTask::new(request, read, defence, policy, voters))
+        FindValueTask::new(request, read, defence, policy, voters)
     }
 
     /// Lets a query that lacks its quorum ask all nodes that count for the quorum.

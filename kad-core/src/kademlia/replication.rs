@@ -131,7 +131,7 @@ impl<A: Address> Kademlia<A> {
             || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key)))
         {
             if let Leased::Record(record) = record
-                && record.end() <= now + URGENT_TTL
+                && record.lapses(now) <= now + URGENT_TTL
             {
                 self.republish_single(record);
             }
@@ -139,7 +139,7 @@ impl<A: Address> Kademlia<A> {
         }
 
         let (region, target) = self.region_and_target(key);
-        let ttl = Duration::from_secs(record.expiry().secs_since(now));
+        let ttl = Duration::from_secs(record.lapses(now).secs_since(now));
         let due = Due {
             within: region,
             after: self.replication.scan_after.as_deref().copied(),
@@ -207,12 +207,23 @@ impl<A: Address> Kademlia<A> {
 
     /// Reads a local record that another node has superseded, so that read repair stores the newer
     /// version here. Otherwise the old version would reappear once the newer version has expired.
-    fn refetch(&mut self, Slot { key, kind, .. }: Slot) {
+    fn refetch(&mut self, Slot { key, kind, subkey }: Slot) {
         // A single holder may have the newer version, so ask each holder that is not late.
         let read = Read::AtLeast(u64::MAX);
         let lookup = self.maintenance_lookup(key, self.config.k);
-        let task = self.read_task(&lookup, record_query(key, kind), read, None, None);
-        self.start(None, task, Some(lookup));
+        let mut query = record_query(key, kind);
+        query.after = subkey.predecessor();
+
+        let task = self.read_task(&lookup, query, read, None, None);
+        self.start(None, Task::FindValue(task.one_page()), Some(lookup));
+    }
+
+    /// Asks the other holders of a signed record which of two rival versions prevails. A stranger can cause
+    /// this at will, so it is skipped unless that leaves capacity for republishing.
+    pub(super) fn settle_conflict(&mut self, slot: Slot) {
+        if self.republish_capacity() > 2 {
+            self.refetch(slot);
+        }
     }
 
     /// Stores a version that this node has seen, and that a quorum of its holders lacks.
@@ -231,7 +242,8 @@ impl<A: Address> Kademlia<A> {
     /// begins their leases.
     ///
     /// A permanent record has a lease only if it has replaced a leased version in the store. That lease
-    /// ends once the holders have the record.
+    /// ends once the holders have the record. A record that is no longer valid is released only here too, as
+    /// its holders have then had the chance to report a successor.
     pub(super) fn lease(
         &mut self,
         query: Handle,
@@ -240,19 +252,26 @@ impl<A: Address> Kademlia<A> {
         is_first: bool,
     ) {
         let records = entries.iter().flat_map(|entry| &entry.record);
-        let due = self.schedule_republish(when, records.clone().map(|record| record.end()));
-        let is_released =
-            |record: &&Record| when == NextRepublish::Normal && record.end() == UnixTime::NEVER;
+        let now = self.now.unix;
+        let due = self.schedule_republish(when, records.clone().map(|record| record.lapses(now)));
+        let is_released = |record: &&Record| {
+            let is_permanent = record.end() == UnixTime::NEVER;
+            when == NextRepublish::Normal && (is_permanent || record.valid_until() <= now)
+        };
         let released = Vec::from_iter(records.filter(is_released).map(Record::slot));
 
-        let origin = if is_first {
-            Origin::Lease { due }
-        } else {
-            Origin::Republished { due }
+        let keep = match self.queries.get(query).map(|query| &query.task) {
+            Some(Task::Store(task)) => task.keep,
+            _ => None,
+        };
+        let origin = match keep {
+            _ if !is_first => Origin::Republished { due },
+            Some(keeper) => Origin::Keep { due, keeper },
+            None => Origin::Lease { due },
         };
         self.put_records(Purpose::Query(query), entries, origin);
         for slot in released {
-            self.ask_store(Purpose::Released, StoreOp::EndLease { slot });
+            self.ask_store(Purpose::Released, StoreOp::Release { slot });
         }
     }
 
@@ -331,7 +350,7 @@ impl<A: Address> Kademlia<A> {
             }
 
             if repair.is_local {
-                let entries = alloc::vec![StoreEntry::from(repair.record.clone())];
+                let entries = alloc::vec![StoreEntry::new(repair.record.clone(), repair.overruled)];
                 self.put_others(
                     Purpose::Refetched,
                     entries,

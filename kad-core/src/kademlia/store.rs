@@ -16,8 +16,8 @@ use crate::record::{REDATED_VERSION, Slot};
 use crate::replication::EXPIRY_INTERVAL;
 use crate::slab::Handle;
 use crate::{
-    Address, Contact, Duration, Instant, Key, Kind, Output, QueryId, Record, RecordError, ReplyId,
-    StoreId, StoreOp, StoreReply, UnixTime, Verdict,
+    Address, Contact, Duration, Instant, Key, Kind, Output, QueryId, RecordError, ReplyId, StoreId,
+    StoreOp, StoreReply, UnixTime, Verdict,
 };
 
 /// The maximum number of unanswered operations to fail in one pass. The rest fail a minute later.
@@ -32,6 +32,8 @@ const SHORT_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct PendingStoreOp<A> {
     purpose: Purpose<A>,
     started: Instant,
+    /// The signed records that a stranger has passed on, by their indexes among the entries.
+    passed_on: Vec<(usize, Slot)>,
 }
 
 impl<A: Address> PendingStoreOp<A> {
@@ -55,7 +57,7 @@ pub(super) enum Purpose<A> {
     Scan,
     /// Writing the newest version that a read has found.
     Refetched,
-    /// Ending the lease of a record that its holders now keep for good.
+    /// Ending the lease of a record that needs no republishing any more.
     Released,
     /// Signing postdated records again.
     Redate,
@@ -101,13 +103,33 @@ pub(super) struct PendingStore {
 
 impl<A: Address> Kademlia<A> {
     pub(super) fn ask_store(&mut self, purpose: Purpose<A>, op: StoreOp) {
-        let started = self.now.monotonic;
-        let id = StoreId(
-            self.store_ops
-                .insert(PendingStoreOp { purpose, started })
-                .to_u64(),
-        );
+        let pending = PendingStoreOp {
+            purpose,
+            started: self.now.monotonic,
+            passed_on: self.passed_on_by_strangers(&op),
+        };
+        let id = StoreId(self.store_ops.insert(pending).to_u64());
         self.out.push(Output::Store { id, op });
+    }
+
+    fn passed_on_by_strangers(&self, op: &StoreOp) -> Vec<(usize, Slot)> {
+        let StoreOp::Put {
+            entries,
+            origin: Origin::Peer(source),
+            ..
+        } = op
+        else {
+            return Vec::new();
+        };
+        if self.config.policy().trusts_peers || !source.is_passed_on() {
+            return Vec::new();
+        }
+
+        let slots = entries.iter().enumerate();
+        slots
+            .filter_map(|(index, entry)| Some((index, entry.record.as_ref().ok()?.slot())))
+            .filter(|(_, slot)| slot.kind == Kind::Signed)
+            .collect()
     }
 
     /// Writes records without leasing them.
@@ -117,14 +139,10 @@ impl<A: Address> Kademlia<A> {
         mut entries: Vec<StoreEntry>,
         origin: Origin,
     ) {
-        // Untrusted peers must not be able to occupy space permanently, or to replace a tombstone
-        // with a version that soon makes way for the deleted value.
         let trusts_peers = self.config.policy().trusts_peers;
-        let needs_trust =
-            |record: &Record| record.expiry() == UnixTime::NEVER || record.expires_early();
-        for entry in &mut entries {
-            if !trusts_peers && entry.record.as_ref().is_ok_and(needs_trust) {
-                entry.refuse(RecordError::NotACluster);
+        if !trusts_peers {
+            for entry in &mut entries {
+                restrict_for_strangers(entry, origin);
             }
         }
 
@@ -195,6 +213,14 @@ impl<A: Address> Kademlia<A> {
             return;
         };
 
+        if let StoreReply::Put(verdicts) = &reply {
+            for (index, slot) in op.passed_on {
+                if matches!(verdicts.get(index), Some(Verdict::Conflict { .. })) {
+                    self.settle_conflict(slot);
+                }
+            }
+        }
+
         match op.purpose {
             Purpose::Query(handle) => {
                 if let Some(query) = self.queries.get_mut(handle) {
@@ -239,5 +265,24 @@ impl<A: Address> Kademlia<A> {
         for handle in lost {
             self.on_store_reply(handle, StoreReply::Failed);
         }
+    }
+}
+
+/// Applies the rules of an open network to a record that is about to be stored.
+fn restrict_for_strangers(entry: &mut StoreEntry, origin: Origin) {
+    let Ok(record) = &mut entry.record else {
+        return;
+    };
+
+    // A stranger must not be able to occupy space permanently, or to replace a tombstone with a version
+    // that soon makes way for the deleted value.
+    if record.never_expires() || record.expires_early() {
+        return entry.refuse(RecordError::NotACluster);
+    }
+    *record = record.within_max_ttl();
+
+    // Only a read of this node can show that a swap has prevailed in spite of its condition.
+    if matches!(origin, Origin::Peer(_)) {
+        entry.expected = entry.expected.into_iter().chain(record.condition()).min();
     }
 }

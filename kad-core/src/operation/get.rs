@@ -17,7 +17,7 @@ use crate::interface::input::Approval;
 use crate::interface::outcome::Found;
 use crate::interface::output::Check;
 use crate::quorum::{Reason, ReplicaCount, Wait, WriteGoal};
-use crate::record::Slot;
+use crate::record::{Slot, breaks_condition, precedence};
 use crate::replication::{Write, WriteOptions};
 use crate::{Key, Kind, QueryError, Read, Record, StoreOp, StoreReply, UnixTime};
 
@@ -91,10 +91,13 @@ impl<A> Get<A> {
             && !matches!(read, Read::First | Read::Large);
         let held = found.records.first();
         let cached = cx.versions.newest(slot, None, cx.now.unix);
-        if is_decisive
-            && cached.as_ref() != held
-            && !cx.versions.is_spreading(slot, cx.now.monotonic)
-        {
+        let is_held = |record: &Record| held.is_some_and(|held| precedence(held, record).is_eq());
+        let is_lost = is_decisive
+            && !cached.as_ref().is_some_and(is_held)
+            && !cx.versions.is_spreading(slot, cx.now.monotonic);
+        let is_overruled = found.is_confirmed()
+            && (held.zip(cached.as_ref())).is_some_and(|(held, swap)| breaks_condition(held, swap));
+        if is_lost || is_overruled {
             cx.versions.forget(slot);
         }
         if let Some(held) = held {
@@ -110,7 +113,7 @@ impl<A> Get<A> {
             }
             // The cached version is newer. Validate it again before returning it, because the
             // driver may no longer accept it.
-            Some(cached) if Some(&cached) != held => {
+            Some(cached) if !is_held(&cached) => {
                 self.checking = Some((found, cached.clone()));
                 Step::Do(Action::Store(StoreOp::Check {
                     record: cached,
@@ -214,6 +217,7 @@ impl<A> Get<A> {
                 quorum: None,
             },
             client: None,
+            keep: None,
         })
     }
 

@@ -133,6 +133,7 @@ impl<A: Address> Put<A> {
         let client = self.attempt.options.client;
         let tokens = match (slot.kind, &self.attempt.draft) {
             (Kind::Immutable, _) => 0,
+            _ if self.attempt.options.keep.is_some() => 0,
             // Any reader can replay a finished record, which must not use up the owner's rate.
             // Holders count only new versions, so leave the limit to them.
             (Kind::Signed | Kind::Provider, Draft::Record(_)) => 0,
@@ -185,7 +186,8 @@ impl<A: Address> Put<A> {
                     self.attempt.draft,
                     Draft::Pair { .. } | Draft::Signed { .. }
                 );
-                if has_own_dates && cx.config.policy().trusts_peers {
+                self.attempt.lifetime.is_trusted = cx.config.policy().trusts_peers;
+                if has_own_dates && self.attempt.lifetime.is_trusted {
                     self.attempt.lifetime.permanence = Permanence::Expected;
                 }
                 self.check_clock(false, cx)
@@ -370,7 +372,7 @@ impl<A: Address> Put<A> {
         };
 
         if !verdicts::is_superseded(&self.attempt, &winner, cx.now) {
-            self.attempt.lifetime.outlive(winner.expiry());
+            self.attempt.lifetime.outlive(winner.valid_until());
             self.attempt.is_blind &= !is_confirmed;
             return self.outbid(winner.version(), cx.now);
         }
@@ -388,8 +390,10 @@ impl<A: Address> Put<A> {
     fn judge(&mut self, stored: Stored<A>, cx: &mut Context<'_>) -> Next<A> {
         let attempt = &mut self.attempt;
         let judgement = verdicts::judge(attempt, &stored, cx.now);
-        // A pair is only sent after its lease is stored, so this attempt has sent nothing.
-        if attempt.sets_pair() && matches!(judgement, Err(PutErrorKind::StoreFull)) {
+        // A pair or a kept record is only sent after its lease is stored, so this attempt has sent nothing.
+        if (attempt.sets_pair() || attempt.options.keep.is_some())
+            && matches!(judgement, Err(PutErrorKind::StoreFull))
+        {
             attempt.sent -= 1;
         }
 
@@ -438,7 +442,8 @@ impl<A: Address> Put<A> {
         Written {
             key: record.key(),
             version: record.version(),
-            expires: record.end(),
+            expires: record.end().min(record.expiry()),
+            horizon: record.has_horizon().then(|| record.end()),
             retention: attempt.lifetime.retention(record, is_leased, cx.config),
             previous: replaced.map(|previous| previous.version()),
             is_superseded: false,

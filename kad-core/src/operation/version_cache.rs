@@ -163,7 +163,7 @@ impl VersionCache {
     pub(crate) fn fallback_version(&self, previous: Option<&Record>) -> u64 {
         let version = previous.map_or(0, |previous| {
             let entry = self.records.get(&previous.slot());
-            let entry = entry.filter(|entry| entry.record == *previous);
+            let entry = entry.filter(|entry| entry.record.as_bytes() == previous.as_bytes());
             let fallback = entry.and_then(|entry| entry.fallback.as_ref());
             fallback.unwrap_or(previous).version()
         });

@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 pub use self::verify::InvalidMessage;
 use crate::id::prefix::Prefix;
 use crate::protocol::serde_bytes::{Hex, HexBuf, array};
-use crate::record::RawRecord;
+use crate::protocol::summary::Segment;
+use crate::record::{RawRecord, ReplicaClass};
 use crate::{Key, NodeId, PublicKey, Record, RecordTypeId, Subkey, UnixTime};
 
 macro_rules! as_array {
@@ -75,6 +76,34 @@ impl<'de> Deserialize<'de> for Prefix {
     }
 }
 
+/// The fields of a [`Segment`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Segment")]
+struct SegmentFields<B> {
+    replicas: ReplicaClass,
+    bits: B,
+    length: u8,
+}
+
+impl Serialize for Segment {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let fields = SegmentFields {
+            replicas: self.replicas,
+            bits: Hex(&self.bits().to_be_bytes()),
+            length: self.depth(),
+        };
+        fields.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Segment {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let fields = SegmentFields::<HexBuf>::deserialize(deserializer)?;
+        let bits = u128::from_be_bytes(fields.bits.into_array()?);
+        Ok(Self::of_positions(fields.replicas, bits, fields.length))
+    }
+}
+
 /// The fields of a [`RawRecord`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Record")]
@@ -98,7 +127,8 @@ impl Serialize for RawRecord {
 impl<'de> Deserialize<'de> for RawRecord {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let RecordFields { bytes, expiry } = RecordFields::<HexBuf>::deserialize(deserializer)?;
-        Self::parse(bytes.0.into(), expiry).map_err(de::Error::custom)
+        let raw = Self::parse(bytes.0.into(), expiry).map_err(de::Error::custom)?;
+        Ok(raw.with_expiry(expiry))
     }
 }
 

@@ -3,10 +3,11 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use crate::Duration;
 use crate::crypto::{Domain, hash};
-use crate::id::prefix::{PARTS, Prefix};
+use crate::id::prefix::{MAX_PREFIX_BITS, PART_BITS, PARTS, Prefix};
 use crate::record::{MARK_BYTES, MARK_MASK, Record, ReplicaClass};
 
 /// The maximum number of prefixes in one COMPARE, which is more than a node is responsible for.
@@ -17,8 +18,7 @@ pub const MAX_COMPARED: usize = 64;
 /// and another request.
 pub const LISTED: usize = 64;
 
-/// The maximum number of marks listed for one prefix. This is twice the number of subkeys that a
-/// store keeps per key by default.
+/// The maximum number of marks listed for one segment.
 pub const MAX_LISTED: usize = 512;
 
 /// The maximum number of marks in one response (24 KiB). Segments whose marks no longer fit are
@@ -75,42 +75,91 @@ pub fn find_record(marks: &[u128], mark: u128) -> Option<usize> {
 /// The records of one replica class under a prefix. Classes are compared separately, because the
 /// replication factor determines which nodes are responsible for a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Segment {
     /// How many nodes hold the records.
     pub replicas: ReplicaClass,
     /// The prefix of their keys.
     pub prefix: Prefix,
+    /// The prefix of their marks, which divides the subkeys of one key. It is empty unless `prefix` has
+    /// its maximum length.
+    marks: Prefix,
 }
 
 /// The segment of the records with [k replicas](ReplicaClass::All).
 impl From<Prefix> for Segment {
     fn from(prefix: Prefix) -> Self {
-        Self {
-            replicas: ReplicaClass::All,
-            prefix,
-        }
+        Self::new(ReplicaClass::All, prefix)
     }
 }
 
 impl Segment {
     /// The whole [shared set](ReplicaClass::Shared).
-    pub const SHARED: Self = Self {
-        replicas: ReplicaClass::Shared,
-        prefix: Prefix::ALL,
-    };
+    pub const SHARED: Self = Self::new(ReplicaClass::Shared, Prefix::ALL);
+
+    /// The most bits of a [`Position`] by which a segment selects its records.
+    pub const MAX_BITS: u8 = 2 * MAX_PREFIX_BITS;
+
+    /// The records of a class under a prefix.
+    #[must_use]
+    pub const fn new(replicas: ReplicaClass, prefix: Prefix) -> Self {
+        Self {
+            replicas,
+            prefix,
+            marks: Prefix::ALL,
+        }
+    }
+
+    /// The records of a class whose positions begin with the first `length` of these `bits`. `length` is
+    /// capped at [`MAX_BITS`](Self::MAX_BITS).
+    #[must_use]
+    pub const fn of_positions(replicas: ReplicaClass, bits: u128, length: u8) -> Self {
+        Self {
+            replicas,
+            prefix: Prefix::new((bits >> 64) as u64, length),
+            marks: Prefix::new(bits as u64, length.saturating_sub(MAX_PREFIX_BITS)),
+        }
+    }
+
+    /// The first bits of the positions of its records, from the top; the others are zero.
+    #[must_use]
+    pub const fn bits(self) -> u128 {
+        (self.prefix.bits() as u128) << 64 | self.marks.bits() as u128
+    }
+
+    /// The number of its [`bits`](Self::bits).
+    #[must_use]
+    pub const fn depth(self) -> u8 {
+        self.prefix.len() + self.marks.len()
+    }
+
+    /// The positions that belong to it.
+    #[must_use]
+    pub fn positions(self) -> RangeInclusive<Position> {
+        let position = |bits: u128, rest| Position::new((bits >> 64) as u64, bits << 64 | rest);
+        let free_bits = u128::MAX.checked_shr(self.depth().into()).unwrap_or(0);
+        position(self.bits(), 0)..=position(self.bits() | free_bits, u64::MAX.into())
+    }
 
     /// Whether a record belongs to it.
     #[must_use]
     pub fn contains(&self, record: &Record) -> bool {
-        self.replicas == record.replicas() && self.prefix.contains(record.key())
+        let has_mark = || {
+            let position = Position::new(record.key().to_limbs()[0], record.mark());
+            self.positions().contains(&position)
+        };
+        self.replicas == record.replicas()
+            && self.prefix.contains(record.key())
+            && (self.marks.is_empty() || has_mark())
     }
 
-    /// Its 16 [parts](Prefix::parts).
+    /// Its 16 parts in the order of their positions; `None` if it is too deep to be split.
     #[must_use]
     pub fn parts(self) -> Option<[Self; PARTS]> {
-        let parts = self.prefix.parts()?;
-        Some(parts.map(|prefix| Self { prefix, ..self }))
+        let depth = self.depth() + PART_BITS;
+        let shift = Self::MAX_BITS.checked_sub(depth)?;
+        Some(core::array::from_fn(|part| {
+            Self::of_positions(self.replicas, self.bits() | (part as u128) << shift, depth)
+        }))
     }
 }
 
@@ -252,7 +301,7 @@ pub enum Difference {
     /// Both hold the same records.
     Same,
     /// The responder holds too many records to list, so it sends a fingerprint for each of the 16
-    /// [`parts`](Prefix::parts).
+    /// [`parts`](Segment::parts).
     Parts(Box<[Fingerprint; PARTS]>),
     /// The marks of the responder's records in ascending order, up to [`MAX_LISTED`].
     Listed(

@@ -1,12 +1,14 @@
 //! Reading: FIND_VALUE at the nodes on the way to a key, until there are enough results.
 
 mod confirmation;
+mod cursor;
 mod digests;
 mod versions;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use self::cursor::Cursor;
 use self::digests::{Answer, Digests};
 use self::versions::{HolderSet, Versions};
 use crate::interface::outcome::{self, Holder};
@@ -19,7 +21,7 @@ use crate::routing::holders;
 use crate::task::{InvalidResponse, LocalOp, LookupUpdate, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Event, Kind, NodeId, QueryError, QueryId, Read, Record, StoreOp, StoreReply,
-    Subkey,
+    Subkey, UnixTime,
 };
 
 /// The most holders that a read reports; enough for the k closest and those that were asked on the
@@ -62,6 +64,8 @@ pub(crate) struct ReadPolicy {
     pub(crate) k: usize,
     pub(crate) chunk_replicas: usize,
     pub(crate) network: NetworkPolicy,
+    /// The time at which the read has begun.
+    pub(crate) now: UnixTime,
 }
 
 impl ReadPolicy {
@@ -80,6 +84,8 @@ pub(crate) struct ReadRepair<A> {
     pub(crate) is_local: bool,
     /// The subnet whose quota the local replica uses: the first that has sent the newest version.
     pub(crate) source: Source,
+    /// The version of the local store, if it is a swap that the record has overruled.
+    pub(crate) overruled: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -99,6 +105,8 @@ pub(crate) struct FindValueTask<A> {
     local: LocalOp,
     /// The next page of the local store; `None` for the first page.
     local_page: Option<Page>,
+    /// Set if the read takes only about one page from each holder.
+    cursor: Option<Cursor>,
     versions: Versions,
     digests: Digests<A>,
     holders: Vec<Holder<A>>,
@@ -137,9 +145,11 @@ impl<A: Address> FindValueTask<A> {
         voters: Voters,
     ) -> Self {
         let ends_at_first = matches!(read, Read::First | Read::Large) || policy.quorum == Some(1);
+        let is_page = matches!(read, Read::Page(_));
         Self {
             request,
-            read,
+            read: if is_page { Read::Quorum } else { read },
+            cursor: is_page.then(Cursor::default),
             policy,
             voters,
             answers: BTreeMap::new(),
@@ -159,6 +169,12 @@ impl<A: Address> FindValueTask<A> {
             defence,
             asked: Vec::new(),
         }
+    }
+
+    /// Limits the read to the first subkeys after the start of its request.
+    pub(crate) fn one_page(mut self) -> Self {
+        self.cursor = Some(Cursor::default());
+        self
     }
 
     pub(crate) fn is_large(&self) -> bool {
@@ -202,9 +218,12 @@ impl<A: Address> FindValueTask<A> {
     /// Whether a late response may change the outcome.
     fn wants_late_answers(&self, lookup: &Lookup<A>) -> bool {
         let wants_records = match self.read {
-            Read::First | Read::Large | Read::Quorum | Read::AtLeast(_) | Read::All => {
-                self.versions.is_empty() || !self.reading.is_empty()
-            }
+            Read::First
+            | Read::Large
+            | Read::Quorum
+            | Read::Page(_)
+            | Read::AtLeast(_)
+            | Read::All => self.versions.is_empty() || !self.reading.is_empty(),
             Read::Providers(_) | Read::CountReplicas => !self.has_enough_subkeys(),
         };
         wants_records || self.shortfall(lookup).is_some()
@@ -236,16 +255,18 @@ impl<A: Address> FindValueTask<A> {
         let holders = waiting.chain(reading.map(|(holder, _)| holder));
         holders.map(Source::of).any(|source| {
             dominant.is_some_and(|dominant| dominant != source)
-                || self.versions.live_with(source).take(wanted).count() < wanted
+                || self
+                    .versions
+                    .live_with(source, self.policy.now)
+                    .take(wanted)
+                    .count()
+                    < wanted
         })
     }
 
     fn has_reached_limit(&self) -> bool {
-        // Providers that withdrew do not count.
-        let live = self
-            .versions
-            .records()
-            .filter(|record| !record.is_tombstone());
+        let live = self.versions.records();
+        let live = live.filter(|record| record.is_live(self.policy.now));
         self.versions.is_full()
             || matches!(self.read, Read::Providers(wanted) if live.count() >= wanted)
     }
@@ -356,8 +377,11 @@ impl<A: Address> FindValueTask<A> {
 
     fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
         match self.read {
+            _ if self.is_disputed() => false,
             Read::First | Read::Large => !self.versions.is_empty(),
-            Read::Quorum => !self.has_overflow() && self.has_quorum_of_holders(lookup),
+            Read::Quorum | Read::Page(_) => {
+                !self.has_overflow() && self.has_quorum_of_holders(lookup)
+            }
             Read::AtLeast(version) => {
                 self.versions
                     .records()
@@ -421,20 +445,28 @@ impl<A: Address> FindValueTask<A> {
         });
 
         let source = from.map_or(Source::UNKNOWN, Source::of);
+        let id = from.map(|from| from.id);
         let mut bytes = 0;
         for found in found {
             let holder = self.add_holder(from, &found);
-            if let Found::Record(record) = found {
-                bytes += record.as_bytes().len();
-                let position = self.request.page_position(record.subkey());
-                self.versions.add(position, record, holder, source);
-            } else {
+            let Found::Record(mut record) = found else {
                 self.versions.add_outdated(holder);
+                continue;
+            };
+            bytes += record.as_bytes().len();
+            let position @ (has_wrapped, subkey) = self.request.page_position(record.subkey());
+            match &mut self.cursor {
+                Some(_) if has_wrapped => continue,
+                Some(cursor) => cursor.count(id, subkey, record.as_bytes().len()),
+                None => {}
             }
+            if !self.policy.network.trusts_peers {
+                record = record.within_max_ttl();
+            }
+            self.versions.add(position, record, holder, source);
         }
 
         // Find the page request that this response answers. A holder's first page has no entry.
-        let id = from.map(|from| from.id);
         let page = match id {
             Some(id) => {
                 let index = self.reading.iter().position(|(holder, _)| *holder == id);
@@ -447,8 +479,12 @@ impl<A: Address> FindValueTask<A> {
         // Only kinds with subkeys are paged. An empty page is not necessarily the last, because all
         // of its records may have expired.
         let has_records = self.request.kind.has_subkeys() && (is_empty || last.is_some());
-        let Some(after) = next.filter(|next| has_records && self.has_next_page(page, last, *next))
-        else {
+        let mut next = next.filter(|next| has_records && self.has_next_page(page, last, *next));
+        if let Some(cursor) = &mut self.cursor {
+            next.take_if(|next| self.request.page_position(*next).0);
+            next = cursor.advance(id, next);
+        }
+        let Some(after) = next else {
             return;
         };
 
@@ -517,7 +553,10 @@ impl<A: Address> FindValueTask<A> {
                 let peers = stale
                     .clone()
                     .filter_map(|(_, holder)| holder.contact.clone());
+                let local = self.holders.iter().find(|holder| holder.contact.is_none());
+                let overruled = local.filter(|_| self.versions.is_overruled());
                 ReadRepair {
+                    overruled: overruled.map(|local| local.version.max(record.version())),
                     record: record.clone(),
                     peers: peers.collect(),
                     source: sender.map_or(Source::UNKNOWN, Source::passed_on_by),
@@ -554,6 +593,7 @@ impl<A: Address> FindValueTask<A> {
                 withdrawals: Vec::new(),
                 holders: Vec::new(),
                 is_complete,
+                next: None,
                 is_spreading: false,
                 shortfall,
             });
@@ -564,13 +604,17 @@ impl<A: Address> FindValueTask<A> {
             Read::Providers(wanted) if wanted < usize::MAX => self.versions.records_by_trust(),
             _ => self.versions.records().collect(),
         };
-        let is_withdrawn = |record: &Record| kind == Kind::Provider && record.is_tombstone();
-        let (withdrawals, records) = records.into_iter().cloned().partition(is_withdrawn);
+        let next = (self.cursor.as_ref()).and_then(|cursor| cursor.end(is_complete));
+        let is_covered = |record: &&Record| next.is_none_or(|next| record.subkey() <= next);
+        let is_withdrawn = |record: &Record| kind.has_subkeys() && !record.is_live(self.policy.now);
+        let records = records.into_iter().filter(is_covered).cloned();
+        let (withdrawals, records) = records.partition(is_withdrawn);
         Ok(outcome::Found {
             records,
             withdrawals,
             holders: self.holders.clone(),
             is_complete,
+            next,
             is_spreading: self.policy.network.has_roster && self.is_spreading(lookup),
             shortfall,
         })
@@ -638,6 +682,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             return QueryAction::Ask(holder, Request::FindValue(self.request));
         }
 
+        self.settle_dispute(lookup);
         if self.has_enough_holders(lookup) {
             // Wait for outstanding digests to be resolved, because a holder may have announced a
             // newer version than the quorum returned.

@@ -41,6 +41,11 @@ pub enum RecordError {
     /// The node is part of an open network, and the record never expires, or is a pair that holders would
     /// drop before the maximum TTL.
     NotACluster,
+    /// The horizon is not from 1 s to [`MAX_HORIZON`](super::MAX_HORIZON), is given beside a TTL, or is
+    /// given for another kind than a signed record.
+    BadHorizon,
+    /// The name of an instance has more than [`MAX_INSTANCE`](super::MAX_INSTANCE) bytes.
+    InstanceTooLong,
 }
 
 impl fmt::Display for RecordError {
@@ -60,6 +65,8 @@ impl fmt::Display for RecordError {
             Self::Denied => "the node's policy denies the record",
             Self::Postponed => "the node cannot validate the record yet",
             Self::NotACluster => "only trusted peers accept the expiry of this record",
+            Self::BadHorizon => "a signed record can have a TTL, or a horizon of 1 s to 10 years",
+            Self::InstanceTooLong => "the name of an instance must have at most 64 bytes",
             Self::Invalid("") => "the record is not valid for its type",
             Self::Invalid(reason) => return write!(f, "invalid record: {reason}"),
         })

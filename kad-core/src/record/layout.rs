@@ -8,9 +8,16 @@
 //! typed      01 type  flags:1 subkey:32   version:8          expiry:8       length:2 key…  value…
 //! ```
 //!
-//! Flag bit 0 marks a tombstone, which has a signature and no value. Bit 1 marks a signed record that
-//! never expires, because it hides a permanent version; its field `expiry` has the end of its value. All
-//! other flags must be zero. The field after `length` is the *name* of the record, from which its key is derived.
+//! The field after `length` is the *name* of the record, from which its key is derived. In an
+//! announcement, the name of an instance may follow the key.
+//!
+//! | flag bit | kinds | meaning |
+//! |---|---|---|
+//! | 0 | all but immutable | A tombstone. It has no value, except that a typed record keeps its value as the proof. |
+//! | 1 | signed, typed | `expiry` is a *horizon*, which may be beyond the maximum TTL. |
+//! | 2 | signed | The 8 bytes before the signature are the *condition* of a compare-and-swap. |
+//!
+//! All other flags must be zero.
 
 use alloc::vec::Vec;
 use core::ops::{Range, RangeInclusive};
@@ -20,7 +27,7 @@ use bytes::Bytes;
 use super::{
     Checked, Content, Kind, MAX_CLOCK_SKEW, MAX_KEY, MAX_PROVIDER_PAYLOAD, MAX_SIGNED_VALUE,
     MAX_TYPED_VALUE, MAX_VALUE, RecordError, RecordTypeId, ReplicaClass, chosen_key, immutable_key,
-    signed_key,
+    provider_subkey, signed_key,
 };
 use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
 use crate::id::ID_BYTES;
@@ -29,11 +36,15 @@ use crate::{Key, NodeId, Subkey, UnixTime};
 /// The longest salt in bytes.
 pub const MAX_SALT: usize = 64;
 
+/// The longest name of an instance of a provider, in bytes.
+pub const MAX_INSTANCE: usize = 64;
+
 /// The largest record in bytes: an immutable record with the largest value.
 pub const MAX_RECORD: usize = IMMUTABLE_HEADER_BYTES + MAX_VALUE;
 
 /// Most bytes by which a record exceeds the largest value of its network: 188, for a signed record
-/// with the longest salt. A longer key leaves less space for its value.
+/// with the longest salt. A longer key leaves less space for its value, and a
+/// [condition](RawRecord::condition) does not count.
 pub const MAX_RECORD_OVERHEAD: usize = SIGNED_LENGTH + 1 + MAX_SALT + SIGNATURE_BYTES;
 
 /// Bytes of a mark. As a number it is a `u128` whose lowest 32 bits are zero.
@@ -47,7 +58,10 @@ pub const IMMUTABLE_HEADER_BYTES: usize = 3;
 
 const VERSION: u8 = 1;
 const TOMBSTONE: u8 = 1;
-const KEPT: u8 = 2;
+const HORIZON: u8 = 2;
+const CONDITIONAL: u8 = 4;
+
+const CONDITION_BYTES: usize = 8;
 
 // The offsets of fields.
 const KIND: usize = 1;
@@ -69,6 +83,8 @@ struct Layout {
     name_lengths: RangeInclusive<usize>,
     max_value: usize,
     signature_bytes: usize,
+    /// The flags that the kind may have.
+    flags: u8,
 }
 
 impl Layout {
@@ -79,30 +95,35 @@ impl Layout {
                 name_lengths: 0..=0,
                 max_value: MAX_VALUE,
                 signature_bytes: 0,
+                flags: 0,
             },
             Kind::Signed => Self {
                 length_field: SIGNED_LENGTH..SIGNED_LENGTH + 1,
                 name_lengths: 0..=MAX_SALT,
                 max_value: MAX_SIGNED_VALUE,
                 signature_bytes: SIGNATURE_BYTES,
+                flags: TOMBSTONE | HORIZON | CONDITIONAL,
             },
             Kind::Provider => Self {
                 length_field: SIGNED_LENGTH..SIGNED_LENGTH + 1,
-                name_lengths: ID_BYTES..=ID_BYTES,
+                name_lengths: ID_BYTES..=ID_BYTES + MAX_INSTANCE,
                 max_value: MAX_PROVIDER_PAYLOAD,
                 signature_bytes: SIGNATURE_BYTES,
+                flags: TOMBSTONE,
             },
             Kind::KeyValue => Self {
                 length_field: KEY_VALUE_LENGTH..KEY_VALUE_LENGTH + 2,
                 name_lengths: 1..=MAX_KEY,
                 max_value: MAX_SIGNED_VALUE,
                 signature_bytes: SIGNATURE_BYTES,
+                flags: TOMBSTONE,
             },
             Kind::Application(_) => Self {
                 length_field: TYPED_LENGTH..TYPED_LENGTH + 2,
                 name_lengths: 1..=MAX_KEY,
                 max_value: MAX_TYPED_VALUE,
                 signature_bytes: 0,
+                flags: TOMBSTONE | HORIZON,
             },
         }
     }
@@ -119,6 +140,7 @@ impl Layout {
         if !self.name_lengths.contains(&name.len()) {
             return Err(match kind {
                 Kind::Signed => RecordError::SaltTooLong,
+                Kind::Provider => RecordError::InstanceTooLong,
                 _ => RecordError::BadKeyLength,
             });
         }
@@ -132,7 +154,11 @@ impl Layout {
     fn append(&self, bytes: &mut Vec<u8>, name: &[u8], value: &[u8]) {
         let length = name.len().to_be_bytes();
         bytes.reserve_exact(
-            self.length_field.len() + name.len() + value.len() + self.signature_bytes,
+            self.length_field.len()
+                + name.len()
+                + value.len()
+                + CONDITION_BYTES
+                + self.signature_bytes,
         );
         bytes.extend_from_slice(&length[length.len() - self.length_field.len()..]);
         bytes.extend_from_slice(name);
@@ -148,14 +174,34 @@ pub(super) struct SignedFields<'a> {
     pub(super) version: u64,
     pub(super) issued: UnixTime,
     pub(super) expiry: UnixTime,
-    /// Differs from `expiry` only in a key-value pair, and in a signed record that never expires.
+    /// Only a key-value pair has this field.
     pub(super) end: UnixTime,
     /// `None` for a tombstone.
     pub(super) value: Option<&'a [u8]>,
+    pub(super) terms: Terms,
+}
+
+/// What the owner of a signed record can add to a version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// Whether the expiry of the version is a [horizon](RawRecord::has_horizon).
+    pub has_horizon: bool,
+    /// See [`RawRecord::condition`].
+    pub condition: Option<u64>,
 }
 
 /// Bytes that have the layout of a record, with the time at which it expires. Only a
 /// [`Record`](super::Record) is verified.
+///
+/// A record has three deadlines, which are often equal:
+///
+/// | deadline | until then | in the bytes |
+/// |---|---|---|
+/// | [`end`](Self::end) | readers get the value | yes |
+/// | [`valid_until`](Self::valid_until) | any node may store the record as a version of its own | yes |
+/// | [`expiry`](Self::expiry) | the holder of this replica keeps it | no |
+///
+/// A replica that is kept beyond `valid_until` is a *marker*. It only hides older versions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawRecord {
     bytes: Bytes,
@@ -164,7 +210,7 @@ pub struct RawRecord {
 
 impl RawRecord {
     /// Checks the layout. `expiry` counts for immutable records, whose bytes carry none; the other
-    /// kinds carry their own.
+    /// kinds expire when they [cease to be valid](Self::valid_until).
     ///
     /// # Errors
     /// [`RecordError::Malformed`], [`RecordError::UnknownVersion`], [`RecordError::UnknownKind`] or
@@ -185,36 +231,33 @@ impl RawRecord {
             return Err(RecordError::Malformed);
         }
         let name = layout.name_range(&bytes);
+        let mut raw = Self { bytes, expiry };
         if !layout.name_lengths.contains(&name.len())
-            || bytes.len() < name.end + layout.signature_bytes
+            || raw.bytes.len() < name.end + raw.trailer_bytes()
         {
             return Err(RecordError::Malformed);
         }
-        let mut raw = Self { bytes, expiry };
-        raw.check_flags()?;
+        raw.check_flags(&layout)?;
         if raw.value().len() > layout.max_value {
             return Err(RecordError::TooLarge);
         }
-        raw.expiry = match kind {
-            Kind::Immutable => expiry,
-            Kind::Signed if raw.bytes[FLAGS] == KEPT => UnixTime::NEVER,
-            Kind::Signed | Kind::Provider | Kind::KeyValue => raw.time_at(SIGNED_EXPIRY),
-            Kind::Application(_) => raw.time_at(TYPED_EXPIRY),
-        };
+        raw.expiry = raw.valid_until();
         Ok(raw)
     }
 
-    fn check_flags(&self) -> Result<(), RecordError> {
-        match (self.kind(), self.bytes[FLAGS]) {
-            (Kind::Immutable, content) => match Content::from_u8(content) {
-                Some(_) => Ok(()),
-                None => Err(RecordError::UnknownKind),
-            },
-            (_, 0) => Ok(()),
-            (Kind::Signed, KEPT) if self.end() != UnixTime::NEVER => Ok(()),
-            (_, TOMBSTONE) if self.is_signed() && self.value().is_empty() => Ok(()),
-            _ => Err(RecordError::Malformed),
+    fn check_flags(&self, layout: &Layout) -> Result<(), RecordError> {
+        if self.kind() == Kind::Immutable {
+            let content = Content::from_u8(self.bytes[FLAGS]);
+            return content.map(drop).ok_or(RecordError::UnknownKind);
         }
+
+        let has_unknown_flag = self.bytes[FLAGS] & !layout.flags != 0;
+        let has_stray_value = self.is_tombstone() && self.is_signed() && !self.value().is_empty();
+        let follows_condition = (self.condition()).is_none_or(|expected| expected < self.version());
+        if has_unknown_flag || has_stray_value || !follows_condition {
+            return Err(RecordError::Malformed);
+        }
+        Ok(())
     }
 
     pub(super) fn immutable(
@@ -235,22 +278,26 @@ impl RawRecord {
         let layout = Layout::of(fields.kind);
         let value = fields.value.unwrap_or_default();
         layout.check_sizes(fields.kind, fields.name, value)?;
-        let is_kept = fields.kind == Kind::Signed && fields.end < fields.expiry;
-        let (flags, expiry) = match fields.value {
-            None => (TOMBSTONE, fields.expiry),
-            Some(_) if is_kept => (KEPT, fields.end),
-            Some(_) => (0, fields.expiry),
-        };
+        let flags = (u8::from(fields.value.is_none()) * TOMBSTONE)
+            | (u8::from(fields.terms.has_horizon) * HORIZON)
+            | (u8::from(fields.terms.condition.is_some()) * CONDITIONAL);
 
         let mut bytes = Vec::from([VERSION, fields.kind.to_u8(), flags]);
         bytes.extend(author.public().as_bytes());
         bytes.extend(fields.version.to_be_bytes());
         bytes.extend(fields.issued.as_secs().to_be_bytes());
-        bytes.extend(expiry.as_secs().to_be_bytes());
+        bytes.extend(fields.expiry.as_secs().to_be_bytes());
         if fields.kind == Kind::KeyValue {
             bytes.extend(fields.end.as_secs().to_be_bytes());
         }
         layout.append(&mut bytes, fields.name, value);
+        bytes.extend(
+            fields
+                .terms
+                .condition
+                .into_iter()
+                .flat_map(u64::to_be_bytes),
+        );
         let signature = author.sign(&digest(&bytes));
         bytes.extend(signature);
         Self::parse(bytes.into(), fields.expiry)
@@ -261,13 +308,16 @@ impl RawRecord {
         id: RecordTypeId,
         key: &[u8],
         value: &[u8],
+        has_horizon: bool,
         check: impl FnOnce() -> Result<Checked, RecordError>,
     ) -> Result<Self, RecordError> {
         let kind = Kind::Application(id);
         let layout = Layout::of(kind);
         layout.check_sizes(kind, key, value)?;
         let checked = check()?;
-        let mut bytes = Vec::from([VERSION, kind.to_u8(), 0]);
+        let flags = (u8::from(checked.is_deletion) * TOMBSTONE) | (u8::from(has_horizon) * HORIZON);
+
+        let mut bytes = Vec::from([VERSION, kind.to_u8(), flags]);
         bytes.extend(checked.subkey.to_bytes());
         bytes.extend(checked.version.to_be_bytes());
         bytes.extend(checked.expiry.as_secs().to_be_bytes());
@@ -275,15 +325,19 @@ impl RawRecord {
         Self::parse(bytes.into(), checked.expiry)
     }
 
-    /// Returns this immutable value with another expiry. A record of another kind contains its
-    /// expiry, and is returned unchanged.
+    /// Returns this record with another [expiry](Self::expiry). Unless it is an immutable value or
+    /// has a horizon, a record expires no sooner than it [ceases to be valid](Self::valid_until).
     #[must_use]
     pub fn with_expiry(&self, expiry: UnixTime) -> Self {
-        let mut raw = self.clone();
-        if self.kind() == Kind::Immutable {
-            raw.expiry = expiry;
+        let may_expire_sooner = self.kind() == Kind::Immutable || self.has_horizon();
+        Self {
+            bytes: self.bytes.clone(),
+            expiry: if may_expire_sooner {
+                expiry
+            } else {
+                expiry.max(self.valid_until())
+            },
         }
-        raw
     }
 
     /// The kind of record.
@@ -311,21 +365,47 @@ impl RawRecord {
         }
     }
 
-    /// The time at which holders drop it.
+    /// The time at which the holder of this replica drops it. No signature covers that time.
     #[must_use]
     pub const fn expiry(&self) -> UnixTime {
         self.expiry
     }
 
-    /// The time from which readers no longer get its value. That is its [`expiry`](Self::expiry),
-    /// except that holders may keep a pair or a signed record for longer, to hide its predecessors.
+    /// The time until which any node may store this version, as its bytes say. For an immutable
+    /// value, that is its [`expiry`](Self::expiry).
+    #[must_use]
+    pub fn valid_until(&self) -> UnixTime {
+        match self.kind() {
+            Kind::Immutable => self.expiry,
+            Kind::Signed | Kind::Provider | Kind::KeyValue => self.time_at(SIGNED_EXPIRY),
+            Kind::Application(_) => self.time_at(TYPED_EXPIRY),
+        }
+    }
+
+    /// The time from which readers no longer get its value. Only a key-value pair can end before it
+    /// [ceases to be valid](Self::valid_until).
     #[must_use]
     pub fn end(&self) -> UnixTime {
         match self.kind() {
             Kind::KeyValue => self.time_at(END),
-            Kind::Signed => self.time_at(SIGNED_EXPIRY),
-            _ => self.expiry,
+            _ => self.valid_until(),
         }
+    }
+
+    /// Whether its [end](Self::end) is a *horizon*, which may be years ahead. The holders of an open
+    /// network keep such a record for the maximum TTL at a time, and any node may store it again.
+    #[must_use]
+    pub fn has_horizon(&self) -> bool {
+        self.has_flag(HORIZON)
+    }
+
+    /// The signed condition of a compare-and-swap: the greatest version that this version may
+    /// replace, or 0 for none.
+    #[must_use]
+    pub fn condition(&self) -> Option<u64> {
+        let offset = || self.bytes.len() - self.trailer_bytes();
+        self.has_flag(CONDITIONAL)
+            .then(|| u64::from_be_bytes(self.array_at(offset())))
     }
 
     /// Whether it has a value for readers at this time: it is not a tombstone, and has not
@@ -341,8 +421,8 @@ impl RawRecord {
         &self.bytes
     }
 
-    /// The digest by which two holders compare their records. Immutable records that differ only in
-    /// their expiry have the same.
+    /// The digest by which two holders compare their records. It does not cover the
+    /// [expiry](Self::expiry).
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         crypto::hash(Domain::RecordDigest, &[&self.bytes])
@@ -370,12 +450,12 @@ impl RawRecord {
     pub fn value(&self) -> &[u8] {
         let layout = Layout::of(self.kind());
         let start = layout.name_range(&self.bytes).end;
-        &self.bytes[start..self.bytes.len() - layout.signature_bytes]
+        &self.bytes[start..self.bytes.len() - self.trailer_bytes()]
     }
 
     /// The bytes that the writer has chosen to name the record: the key of a key-value pair or of a
-    /// typed record, the salt of a signed record, or the key of a provider record. Empty for
-    /// immutable records.
+    /// typed record, the salt of a signed record, or the key and the instance of a provider
+    /// record. Empty for immutable records.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         &self.bytes[Layout::of(self.kind()).name_range(&self.bytes)]
@@ -386,6 +466,16 @@ impl RawRecord {
     pub fn salt(&self) -> &[u8] {
         match self.kind() {
             Kind::Signed => self.name(),
+            _ => &[],
+        }
+    }
+
+    /// The name that distinguishes the announcements of one provider under one key; empty if it has
+    /// none, and for the other kinds.
+    #[must_use]
+    pub fn instance(&self) -> &[u8] {
+        match self.kind() {
+            Kind::Provider => &self.name()[ID_BYTES..],
             _ => &[],
         }
     }
@@ -405,7 +495,7 @@ impl RawRecord {
     #[must_use]
     pub fn date(&self) -> Option<UnixTime> {
         let issued = self.issued().filter(|_| !self.is_permanent())?;
-        if self.kind() == Kind::KeyValue && self.expiry != UnixTime::NEVER {
+        if self.kind() == Kind::KeyValue && self.valid_until() != UnixTime::NEVER {
             return Some(issued.max(UnixTime::from_micros(self.version())));
         }
         Some(issued)
@@ -418,6 +508,12 @@ impl RawRecord {
         !self.is_permanent() && self.issued() > Some(now + MAX_CLOCK_SKEW)
     }
 
+    /// Whether its bytes oblige each holder to keep it for good. Only trusted nodes accept that.
+    #[must_use]
+    pub fn never_expires(&self) -> bool {
+        self.valid_until() == UnixTime::NEVER && !self.has_horizon()
+    }
+
     /// Only a pair or a signed record can be permanent.
     fn is_permanent(&self) -> bool {
         self.kind().has_one_version() && self.end() == UnixTime::NEVER
@@ -428,7 +524,7 @@ impl RawRecord {
     #[must_use]
     pub fn is_out_of_reach(&self, now: UnixTime) -> bool {
         self.kind() == Kind::KeyValue
-            && self.expiry == UnixTime::NEVER
+            && self.valid_until() == UnixTime::NEVER
             && UnixTime::from_micros(self.version()) > now + MAX_CLOCK_SKEW
     }
 
@@ -452,20 +548,21 @@ impl RawRecord {
             .then(|| PublicKey::from_bytes(self.array_at(AUTHOR_OR_SUBKEY)))
     }
 
-    /// The id of a provider, or the subkey of a typed record; [`Subkey::NONE`] for the other kinds.
+    /// The [subkey of a provider](provider_subkey) or of a typed record; [`Subkey::NONE`] for the other
+    /// kinds.
     #[must_use]
     pub fn subkey(&self) -> Subkey {
         match self.kind() {
-            Kind::Provider => self.author_id().into(),
+            Kind::Provider => provider_subkey(self.author_id(), self.instance()),
             Kind::Application(_) => Subkey::from_bytes(self.array_at(AUTHOR_OR_SUBKEY)),
             Kind::Immutable | Kind::Signed | Kind::KeyValue => Subkey::NONE,
         }
     }
 
-    /// Whether this deletes a signed record or a key-value pair, or withdraws an announcement.
+    /// Whether this deletes a record, or withdraws an announcement.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
-        self.is_signed() && self.bytes[FLAGS] & TOMBSTONE != 0
+        self.has_flag(TOMBSTONE)
     }
 
     /// Computes the key under which the record belongs. That takes a hash of the name, or of the
@@ -484,6 +581,22 @@ impl RawRecord {
     pub(super) fn split_signature(&self) -> (&[u8], [u8; SIGNATURE_BYTES]) {
         let length = self.bytes.len() - SIGNATURE_BYTES;
         (&self.bytes[..length], self.array_at(length))
+    }
+
+    /// The length that counts towards [`MAX_RECORD_OVERHEAD`] and the largest value.
+    pub(super) fn limited_bytes(&self) -> usize {
+        self.bytes.len() - self.condition().map_or(0, |_| CONDITION_BYTES)
+    }
+
+    /// The number of bytes after the value.
+    fn trailer_bytes(&self) -> usize {
+        let condition = usize::from(self.has_flag(CONDITIONAL)) * CONDITION_BYTES;
+        condition + Layout::of(self.kind()).signature_bytes
+    }
+
+    /// The flags of an immutable record are its content.
+    fn has_flag(&self, flag: u8) -> bool {
+        self.kind() != Kind::Immutable && self.bytes[FLAGS] & flag != 0
     }
 
     fn is_signed(&self) -> bool {

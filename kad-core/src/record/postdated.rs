@@ -24,7 +24,7 @@ impl Rules {
         let Kind::Application(id) = raw.kind() else {
             return raw.is_postdated(now);
         };
-        let last_second = raw.expiry() - Duration::from_secs(1);
+        let last_second = raw.end() - Duration::from_secs(1);
         last_second > now
             && verify_typed(raw, id, self, now).is_err()
             && verify_typed(raw, id, self, last_second).is_ok()
@@ -44,7 +44,10 @@ pub fn corrects_date(
     if old.expiry() == UnixTime::NEVER && new.version() < old.version() {
         return is_same_write(old, new) && has_future_version(old, now);
     }
-    if old == new || !rules.is_postdated(old, now) || rules.is_postdated(new, now) {
+    if old.as_bytes() == new.as_bytes()
+        || !rules.is_postdated(old, now)
+        || rules.is_postdated(new, now)
+    {
         return false;
     }
     if version_order(new, old).is_ge() {

@@ -8,13 +8,15 @@ use crate::{PublicKey, UnixTime};
 /// Compares two records of one slot. The greater one wins on each node, whatever the order of
 /// arrival.
 ///
-/// The order is by version, then tombstones after values, then by value, author and expiry. So
+/// The order is by version, then tombstones after values, then by value, author and dates. So
 /// concurrent writers end with the same value on all nodes, and a republication changes no winner.
+/// Replicas of one record are equal whatever their expiries, unless it is an immutable value.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
     version_order(a, b)
-        .then_with(|| a.expiry().cmp(&b.expiry()))
+        .then_with(|| a.valid_until().cmp(&b.valid_until()))
         .then_with(|| a.end().cmp(&b.end()))
+        .then_with(|| a.has_horizon().cmp(&b.has_horizon()))
 }
 
 /// Compares two records of one slot like [`precedence`], but regardless of their dates. A record is
@@ -32,6 +34,20 @@ pub fn version_order(a: &RawRecord, b: &RawRecord) -> Ordering {
     rank(a).cmp(&rank(b))
 }
 
+/// Whether `rival` is a version that the signed [condition](RawRecord::condition) of `swap` rules out, and
+/// that `swap` would replace without this condition.
+#[must_use]
+pub fn breaks_condition(rival: &RawRecord, swap: &RawRecord) -> bool {
+    let is_broken = |expected| is_unexpected(rival, swap, expected);
+    swap.condition().is_some_and(is_broken) && version_order(rival, swap).is_lt()
+}
+
+/// A swap that expects no record may follow a marker, which its writer cannot read.
+fn is_unexpected(held: &RawRecord, swap: &RawRecord, expected: u64) -> bool {
+    let had_expired = Some(held.valid_until()) <= swap.issued();
+    held.version() > expected && !(expected == 0 && had_expired)
+}
+
 /// The verdict of a store on an incoming record, given the record in its slot. A store applies it
 /// within the same transaction as the write.
 ///
@@ -47,16 +63,18 @@ pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Optio
     let is_pair = incoming.kind() == Kind::KeyValue;
 
     // A repair, or another gateway of the same client, may have delivered the record first.
-    let is_repeated = order == Some(Ordering::Equal);
+    let is_repeated = order == Some(Ordering::Equal)
+        || incoming.condition().is_some()
+            && stored.is_some_and(|stored| version_order(incoming, stored).is_eq());
     if let Some((expected, stored)) = expected.zip(stored)
         && !is_repeated
     {
-        if expected < current {
+        if is_unexpected(stored, incoming, expected) {
             return Verdict::Conflict { current };
         }
-        if is_pair && stored.expiry() > incoming.expiry() {
+        if is_pair && stored.valid_until() > incoming.valid_until() {
             return Verdict::Outlived {
-                expiry: stored.expiry(),
+                expiry: stored.valid_until(),
             };
         }
     }
@@ -72,6 +90,9 @@ pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Optio
         {
             Verdict::Unchanged
         }
+        Some(Ordering::Less) if stored.is_some_and(|stored| breaks_condition(incoming, stored)) => {
+            Verdict::Conflict { current }
+        }
         Some(Ordering::Less) => Verdict::Stale { current },
     }
 }
@@ -83,15 +104,14 @@ pub fn put_status(stored: Option<&RawRecord>, incoming: &Record, expected: Optio
 pub enum Verdict {
     /// The record is on disk.
     Stored,
-    /// The node already has the same record, or the same immutable value or typed record with a later
-    /// expiry.
+    /// The node already has the same record, and keeps it for at least as long as was asked.
     Unchanged,
     /// The node has a newer version.
     Stale {
         /// The current version.
         current: u64,
     },
-    /// The node has a later version than the expected one.
+    /// The node has a later version than the expected one, or a swap that has not expected this version.
     Conflict {
         /// The current version.
         current: u64,

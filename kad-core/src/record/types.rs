@@ -44,6 +44,13 @@ pub trait RecordType: Send + Sync + 'static {
     /// The number of the type. It must have the same meaning on all nodes of a network.
     const ID: RecordTypeId;
 
+    /// Whether the [expiry](Checked::expiry) of a record is a *horizon*, which the maximum TTL does not
+    /// limit. The value should then carry that time under its signature. Default false.
+    ///
+    /// Trusted nodes store the record until its horizon. The holders of an open network store it for
+    /// the maximum TTL at a time, and any node can keep it alive.
+    const HAS_HORIZON: bool = false;
+
     /// Checks a record at the time `now`. The key has 1 to [`MAX_KEY`](super::MAX_KEY) bytes, and
     /// the value at most [`MAX_TYPED_VALUE`](super::MAX_TYPED_VALUE).
     ///
@@ -77,13 +84,15 @@ pub trait RecordType: Send + Sync + 'static {
 pub struct Checked {
     /// The subkey. [`Subkey::NONE`] if a key has only one record.
     pub subkey: Subkey,
-    /// The version. A new version should expire no earlier than its predecessors, which could
-    /// otherwise return from a holder that has missed it.
+    /// The version. If it expires before a version that it replaces, its holders keep it for that
+    /// long, to refuse smaller versions.
     pub version: u64,
     /// The time at which the record expires, but no later than the maximum TTL of the network
-    /// after it was written. If this time is derived from `now`, the TTL counts from the
+    /// after it was written, unless the type [has horizons](RecordType::HAS_HORIZON). If this time is derived from `now`, the TTL counts from the
     /// write: holders do not extend it, but any peer may write the record again.
     pub expiry: UnixTime,
+    /// Whether the value is the proof of a [deletion](Self::deletion).
+    pub is_deletion: bool,
 }
 
 impl Checked {
@@ -93,6 +102,7 @@ impl Checked {
             subkey: Subkey::NONE,
             version: 0,
             expiry,
+            is_deletion: false,
         }
     }
 
@@ -104,6 +114,15 @@ impl Checked {
     /// Sets `version`.
     pub const fn version(self, version: u64) -> Self {
         Self { version, ..self }
+    }
+
+    /// Declares that the value authorises the deletion of its subkey. The record is then a tombstone:
+    /// readers do not get it, and it replaces the values with its version or a smaller version.
+    pub const fn deletion(self) -> Self {
+        Self {
+            is_deletion: true,
+            ..self
+        }
     }
 }
 
@@ -146,11 +165,16 @@ impl RecordTypeId {
 
 /// The methods of a [`RecordType`], for a trait object.
 pub(super) trait DynRecordType: Send + Sync {
+    fn has_horizon(&self) -> bool;
     fn check(&self, key: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str>;
     fn republish(&self, key: &[u8], value: &[u8], now: UnixTime) -> Option<Vec<u8>>;
 }
 
 impl<T: RecordType> DynRecordType for T {
+    fn has_horizon(&self) -> bool {
+        T::HAS_HORIZON
+    }
+
     fn check(&self, key: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
         RecordType::check(self, key, value, now)
     }

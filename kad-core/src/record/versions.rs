@@ -4,7 +4,7 @@ use super::layout::SignedFields;
 use super::postdated::{REDATED_VERSION, has_future_version};
 use super::{
     KeyValueVersion, Kind, MAX_CLOCK_SKEW, MIN_REPUBLISH_TTL, RawRecord, Record, RecordError,
-    Rules, SignedVersion, precedence,
+    Rules, SignedVersion, Terms, precedence,
 };
 use crate::{Duration, Keypair, UnixTime};
 
@@ -24,8 +24,8 @@ pub fn next_version_number(previous: u64, clock: Duration) -> u64 {
 
 /// The version of a signed record that follows `previous`; a `value` of `None` deletes it.
 ///
-/// The new version expires no earlier than `previous`, or holders that missed it would bring the
-/// old version back. No TTL can outlast a permanent predecessor, which therefore sets no dates.
+/// The new version expires no earlier than `previous`, unless that is permanent or has a horizon. No TTL
+/// can outlast such a predecessor, so holders keep the new version as a marker.
 #[must_use]
 pub fn next_version<'a>(
     previous: Option<&Record>,
@@ -36,12 +36,13 @@ pub fn next_version<'a>(
     now: UnixTime,
 ) -> SignedVersion<'a> {
     let dated = previous
-        .filter(|previous| !previous.is_postdated(now) && previous.expiry() != UnixTime::NEVER);
+        .filter(|previous| !previous.is_postdated(now) && previous.end() != UnixTime::NEVER);
     let issued = next_issued(dated, now);
     let expiry = match value {
         None => issued + rules.max_ttl,
         Some(_) => dated
-            .map_or(now, |previous| previous.expiry())
+            .filter(|previous| !previous.has_horizon())
+            .map_or(now, |previous| previous.end())
             .max(now + ttl),
     };
     SignedVersion {
@@ -64,7 +65,7 @@ pub fn next_key_value<'a>(
     rules: &Rules,
     now: UnixTime,
 ) -> KeyValueVersion<'a> {
-    let outlived = previous.map_or(now, |previous| previous.expiry());
+    let outlived = previous.map_or(now, |previous| previous.valid_until());
     KeyValueVersion {
         key,
         version: next_version_number(version_of(previous), now.since_epoch()),
@@ -90,8 +91,8 @@ fn next_issued(previous: Option<&Record>, now: UnixTime) -> UnixTime {
 /// most half of the maximum TTL. For a typed record, the [type](super::RecordType::republish)
 /// returns a value.
 ///
-/// Returns `None` for immutable values, tombstones and records of other keys, and for a record that
-/// still has its whole TTL left.
+/// Returns `None` for immutable values, tombstones, signed records with a horizon and records of other
+/// keys, and for a record that still has its whole TTL left.
 #[must_use]
 pub fn reissue(
     record: &Record,
@@ -99,6 +100,9 @@ pub fn reissue(
     rules: &Rules,
     now: UnixTime,
 ) -> Option<Record> {
+    if record.is_tombstone() {
+        return None;
+    }
     if let Kind::Application(id) = record.kind() {
         let record_type = rules.types.get(id).ok()?;
         let value = record_type.republish(record.name(), record.as_raw().value(), now)?;
@@ -106,7 +110,7 @@ pub fn reissue(
         let is_newer = precedence(&republished, record).is_gt() || rules.is_postdated(record, now);
         return (is_newer && republished.subkey() == record.subkey()).then_some(republished);
     }
-    let author = record.author().filter(|_| !record.is_tombstone())?;
+    let author = record.author().filter(|_| !record.has_horizon())?;
     let signer = signers.iter().find(|signer| signer.public() == author)?;
     // A record that is dated ahead, to follow its predecessor, may seem to have no TTL.
     let ttl = Duration::from_secs(record.end().secs_since(record.issued()?));
@@ -126,8 +130,19 @@ pub fn reissue(
     sign_again(record, signer, ttl, rules, now).ok()
 }
 
-/// Whether [`reissue`] can keep a record alive: it is an immutable value or a tombstone, one of the
-/// `signers` has signed it, or its type returns a fresh value.
+/// Returns a typed record with the latest end that its type allows `now`, if that is later than its end.
+/// This needs no key, as the value stays the same.
+#[must_use]
+pub fn renew(record: &Record, rules: &Rules, now: UnixTime) -> Option<Record> {
+    let Kind::Application(id) = record.kind() else {
+        return None;
+    };
+    let renewed = Record::typed(id, record.name(), record.as_raw().value(), rules, now).ok()?;
+    precedence(&renewed, record).is_gt().then_some(renewed)
+}
+
+/// Whether a lease can keep a record alive: it is an immutable value or a tombstone, it has a horizon, one
+/// of the `signers` has signed it, or its type returns a fresh value.
 #[must_use]
 pub fn is_republishable(
     record: &Record,
@@ -135,6 +150,9 @@ pub fn is_republishable(
     rules: &Rules,
     now: UnixTime,
 ) -> bool {
+    if record.is_tombstone() || record.has_horizon() {
+        return true;
+    }
     if let Kind::Application(id) = record.kind() {
         let fresh = rules
             .types
@@ -142,7 +160,7 @@ pub fn is_republishable(
             .map(|record_type| record_type.republish(record.name(), record.as_raw().value(), now));
         return matches!(fresh, Ok(Some(_)));
     }
-    let author = record.author().filter(|_| !record.is_tombstone());
+    let author = record.author();
     author.is_none_or(|author| signers.iter().any(|signer| signer.public() == author))
 }
 
@@ -186,7 +204,7 @@ pub fn redate(
     };
     let version = match record.kind() {
         // Trusted nodes take any version of a pair that never expires.
-        Kind::KeyValue if record.expiry() == UnixTime::NEVER => record.version(),
+        Kind::KeyValue if record.valid_until() == UnixTime::NEVER => record.version(),
         Kind::KeyValue if has_future_version(record, now) => REDATED_VERSION,
         _ => version_when_signed_again(record, now),
     };
@@ -216,12 +234,14 @@ fn sign_as(
     let end = now + ttl;
     let expiry = match record.kind() {
         Kind::Immutable | Kind::Application(_) => return Err(RecordError::UnknownKind),
-        _ if record.expiry().max(end) == UnixTime::NEVER => UnixTime::NEVER,
         Kind::Signed | Kind::Provider => end,
+        Kind::KeyValue if record.valid_until().max(end) == UnixTime::NEVER => UnixTime::NEVER,
         Kind::KeyValue => {
             // The pair may be from a network with longer TTLs.
             let longest = now + rules.max_ttl;
-            record.expiry().clamp(longest, longest + MAX_CLOCK_SKEW)
+            record
+                .valid_until()
+                .clamp(longest, longest + MAX_CLOCK_SKEW)
         }
     };
     let key = match record.kind() {
@@ -236,8 +256,18 @@ fn sign_as(
         expiry,
         end,
         value: Some(record.value()).filter(|_| !record.is_tombstone()),
+        terms: Terms {
+            has_horizon: record.has_horizon() && end != UnixTime::NEVER,
+            condition: None,
+        },
     };
-    Record::sign(signer, key, &fields, rules, now)
+    let signed = Record::sign(signer, key, &fields, rules, now)?;
+
+    // The record may hide a permanent version.
+    if record.expiry() == UnixTime::NEVER {
+        return Ok(signed.with_expiry(UnixTime::NEVER));
+    }
+    Ok(signed)
 }
 
 #[cfg(test)]

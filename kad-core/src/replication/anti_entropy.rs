@@ -39,8 +39,8 @@ use crate::{
 };
 
 /// Limit on the parts queued for comparison in a session. One response adds up to 1,024 parts, and
-/// prefixes nest 16 levels deep. The traversal is depth-first, so no store needs a longer queue.
-const MAX_UNCOMPARED: usize = 16 * MAX_COMPARED * PARTS;
+/// segments nest 32 levels deep. The traversal is depth-first, so no store needs a longer queue.
+const MAX_UNCOMPARED: usize = 32 * MAX_COMPARED * PARTS;
 
 /// Limit on consecutive requests that yield no record, in an open network. Without it, a peer could
 /// prolong its session by claiming that all parts differ.

@@ -220,7 +220,7 @@ impl<A: Address> Census<A> {
         let optional = self.policy.optional_classes.iter().copied();
         let classes = ReplicaClass::PLACED.into_iter().chain(optional);
         classes
-            .map(|replicas| Segment { replicas, prefix })
+            .map(|replicas| Segment::new(replicas, prefix))
             .collect()
     }
 

@@ -135,7 +135,8 @@ impl Republish {
     /// shows in less than its original TTL being left. A long-lived record does not need a new
     /// signature each time, so it only counts once less than `REPUBLISHED_TTL` is left.
     fn is_expiring(&self, record: &Record) -> bool {
-        record.issued().is_some_and(|issued| {
+        let issued = record.issued().filter(|_| !record.is_extended());
+        issued.is_some_and(|issued| {
             let ttl = Duration::from_secs(record.end().secs_since(issued));
             record.end() < self.started + ttl.min(crate::record::REPUBLISHED_TTL)
         })

@@ -56,7 +56,7 @@ impl<A: Address> Planner<'_, A> {
                     self.network.fault_domain,
                 )
                 .into_iter();
-            prefixes.map(move |prefix| Segment { replicas, prefix })
+            prefixes.map(move |prefix| Segment::new(replicas, prefix))
         };
         ReplicaClass::PLACED
             .into_iter()
@@ -95,7 +95,7 @@ impl<A: Address> Planner<'_, A> {
     fn with_optional_kinds(&self, mut segments: Vec<Segment>) -> Vec<Segment> {
         for prefix in prefixes_with_k_replicas(&segments) {
             let classes = self.optional_classes.iter();
-            segments.extend(classes.map(|&replicas| Segment { replicas, prefix }));
+            segments.extend(classes.map(|&replicas| Segment::new(replicas, prefix)));
         }
         segments.sort_unstable();
         segments

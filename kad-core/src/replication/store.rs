@@ -17,6 +17,7 @@ use alloc::vec::Vec;
 
 use super::PlacementPolicy;
 use super::replicas::{Next, Payload, Replicas, WriteOptions, needs_lease_first};
+use crate::interface::draft::Keeper;
 use crate::interface::outcome::Stored;
 use crate::limits::source::Source;
 use crate::lookup::{Lookup, MIN_LATE_PEERS, Step, SybilDefence};
@@ -37,6 +38,8 @@ pub(crate) struct Write {
     pub(crate) options: WriteOptions,
     /// [`PutOptions::client`](crate::operation::PutOptions::client).
     pub(crate) client: Option<Source>,
+    /// [`PutOptions::keep`](crate::operation::PutOptions::keep).
+    pub(crate) keep: Option<Keeper>,
 }
 
 #[derive(Debug)]
@@ -57,6 +60,8 @@ pub(crate) struct StoreTask<A> {
     recipients: Vec<Contact<A>>,
     /// [`Write::client`].
     client: Option<Source>,
+    /// [`Write::keep`].
+    pub(crate) keep: Option<Keeper>,
     /// Whether the write returned before reaching its quorum because holders reported a newer
     /// version.
     is_contested: bool,
@@ -106,6 +111,7 @@ impl<A: Address> StoreTask<A> {
             wanted,
             recipients: Vec::new(),
             client: None,
+            keep: None,
             is_contested: false,
             voters: Voters::new(policy.network, policy.k),
             knows_closest: false,
@@ -128,6 +134,7 @@ impl<A: Address> StoreTask<A> {
         }
         Self {
             client: write.client,
+            keep: write.keep,
             voters,
             ..task
         }
@@ -172,9 +179,11 @@ impl<A: Address> StoreTask<A> {
         self.replicas.options.goal.is_blind
     }
 
-    /// Whether the record is sent only once the local store has leased it.
+    /// Whether the record is sent only once the local store has leased it. A record that this node may not keep
+    /// must not get a longer expiry either.
     fn leases_first(&self) -> bool {
-        self.takes_lease() && self.expected.is_none() && needs_lease_first(&self.record)
+        let is_needed = needs_lease_first(&self.record) || self.keep.is_some();
+        self.takes_lease() && self.expected.is_none() && is_needed
     }
 
     /// The slot of a lease of which a holder reports a newer version.
@@ -218,7 +227,7 @@ impl<A: Address> StoreTask<A> {
 
     /// Whether this is a compare-and-swap of `record`.
     pub(crate) fn swaps(&self, record: &Record) -> bool {
-        self.is_swap() && self.record == *record
+        self.is_swap() && self.record.as_bytes() == record.as_bytes()
     }
 
     pub(crate) const fn is_swap(&self) -> bool {

@@ -5,7 +5,8 @@
 //! of the records that each holds under a prefix. Equal fingerprints mean equal records, and a
 //! fingerprint takes 36 bytes regardless of the number of records. If the fingerprints differ, the
 //! prefix is split into 16 longer prefixes, called its *parts*. This repeats until a part has few
-//! enough records to list them individually, by their marks.
+//! enough records to list them individually, by their marks. The records of one key are split by the
+//! first bits of their marks.
 //!
 //! A *mark* names one version of one record: the first 96 bits of the hash of its bytes
 //! ([`RawRecord::mark`](crate::record::RawRecord::mark)). Immutable records that differ in their

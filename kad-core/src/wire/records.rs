@@ -4,6 +4,8 @@
 //! ```text
 //! record  remaining  length  bytes…
 //! ```
+//!
+//! `remaining` is 0 if the record expires when its bytes say, and 2^64 - 1 if it never expires.
 
 use bytes::Bytes;
 
@@ -37,12 +39,18 @@ impl RecordWriter {
         if self.total > MAX_RECORD_BYTES {
             return Err(EncodeError::TooManyRecordBytes);
         }
-        // The other kinds contain their expiry.
-        body.value(&match record.kind() {
-            Kind::Immutable => record.expiry().secs_since(self.now),
-            _ => 0,
-        })?;
+        body.value(&remaining_secs(record, self.now))?;
         body.bytes(bytes)
+    }
+}
+
+fn remaining_secs(record: &Record, now: UnixTime) -> u64 {
+    let secs = record.expiry().secs_since(now);
+    match record.kind() {
+        Kind::Immutable => secs,
+        _ if record.expiry() == record.valid_until() => 0,
+        _ if record.expiry() == UnixTime::NEVER => u64::MAX,
+        _ => secs.max(1),
     }
 }
 
@@ -93,9 +101,11 @@ impl<'a> Context<'a> {
         if self.record_bytes > MAX_RECORD_BYTES {
             return Err(DecodeError::TooManyRecordBytes);
         }
-        Ok(RawRecord::parse(
-            self.frame.slice_ref(bytes),
-            self.now + remaining,
-        ))
+        let expiry = self.now + remaining;
+        let raw = RawRecord::parse(self.frame.slice_ref(bytes), expiry);
+        if remaining.is_zero() {
+            return Ok(raw);
+        }
+        Ok(raw.map(|raw| raw.with_expiry(expiry)))
     }
 }

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{DecodeError, EncodeError};
-use crate::id::prefix::{MAX_PREFIX_BITS, PARTS, Prefix};
+use crate::id::prefix::PARTS;
 use crate::protocol::summary::{
     Difference, Fingerprint, MAX_COMPARED, MAX_LISTED, MAX_MARKS, Segment,
 };
@@ -30,19 +30,22 @@ const UNKNOWN_KIND: u8 = 3;
 pub(super) const SMALLEST_PART: usize = 3 + 1;
 
 pub(super) fn write_segment(body: &mut BodyWriter, segment: Segment) -> Result<(), EncodeError> {
-    let Segment { replicas, prefix } = segment;
-    let bits = prefix.bits().checked_shr(unused_bits(prefix.len()));
-    body.value(&(bits.unwrap_or_default(), prefix.len(), replicas.to_u8()))
+    let bits = segment.bits().checked_shr(unused_bits(segment.depth()));
+    body.value(&(
+        bits.unwrap_or_default(),
+        segment.depth(),
+        segment.replicas.to_u8(),
+    ))
 }
 
 const fn unused_bits(length: u8) -> u32 {
-    (MAX_PREFIX_BITS - length) as u32
+    (Segment::MAX_BITS - length) as u32
 }
 
 /// Each prefix has one valid encoding: no bits are set beyond its length.
 pub(super) fn read_segment(body: &mut BodyReader<'_>) -> Result<Segment, DecodeError> {
-    let (bits, length, replicas): (u64, u8, u8) = body.value()?;
-    if length > MAX_PREFIX_BITS
+    let (bits, length, replicas): (u128, u8, u8) = body.value()?;
+    if length > Segment::MAX_BITS
         || bits
             .checked_shr(length.into())
             .is_some_and(|beyond| beyond > 0)
@@ -51,10 +54,8 @@ pub(super) fn read_segment(body: &mut BodyReader<'_>) -> Result<Segment, DecodeE
     }
     let bits = bits.checked_shl(unused_bits(length)).unwrap_or_default();
     let replicas = ReplicaClass::from_u8(replicas);
-    Ok(Segment {
-        replicas: replicas.ok_or(DecodeError::UnknownValue("class of replicas"))?,
-        prefix: Prefix::new(bits, length),
-    })
+    let replicas = replicas.ok_or(DecodeError::UnknownValue("class of replicas"))?;
+    Ok(Segment::of_positions(replicas, bits, length))
 }
 
 fn write_fingerprint(body: &mut BodyWriter, fingerprint: Fingerprint) -> Result<(), EncodeError> {

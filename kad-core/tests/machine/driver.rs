@@ -302,10 +302,8 @@ impl Choices<'_> {
 
     fn segment(&mut self) -> Segment {
         let [bits, ..] = self.key().to_limbs();
-        Segment {
-            replicas: self.class(),
-            prefix: Prefix::new(bits, [0, 1, 4, 60, 64][self.below(5)]),
-        }
+        let length = [0, 1, 4, 60, 62, 64, 68, 128][self.below(8)];
+        Segment::of_positions(self.class(), u128::from(bits) << 64, length)
     }
 
     fn fingerprint(&mut self) -> Fingerprint {

@@ -181,10 +181,10 @@ fn find_value() -> impl Strategy<Value = FindValue> {
 
 fn segment() -> impl Strategy<Value = Segment> {
     (any::<u64>(), 0..=64u8, prop_oneof![0..4u8, 16..240u8]).prop_map(|(bits, length, class)| {
-        Segment {
-            replicas: ReplicaClass::from_u8(class).expect("the number of a class"),
-            prefix: Prefix::new(bits, length),
-        }
+        Segment::new(
+            ReplicaClass::from_u8(class).expect("the number of a class"),
+            Prefix::new(bits, length),
+        )
     })
 }
 

@@ -18,7 +18,7 @@ type V4 = (u32, [u8; 4], u16);
 type V6 = (u32, [u8; 16], u16);
 type WireRecord = (u64, Vec<u8>);
 type Id = [u8; 32];
-type WireSegment = (u64, u8, u8);
+type WireSegment = (u128, u8, u8);
 type Contacts<S> = Vec<(Id, Vec<S>)>;
 type Values<F> = (Vec<(u8, F)>, Option<Id>, Contacts<V4>, Extensions);
 type FindValueBody = ([u8; 32], u8, u8, u64, Option<[u8; 32]>);
@@ -94,9 +94,9 @@ fn find_value(find: &FindValue) -> FindValueBody {
     )
 }
 
-fn segment(Segment { prefix, replicas }: Segment) -> WireSegment {
-    let bits = u128::from(prefix.bits()) >> (64 - prefix.len());
-    (bits as u64, prefix.len(), replicas.to_u8())
+fn segment(segment: Segment) -> WireSegment {
+    let bits = segment.bits().checked_shr(128 - u32::from(segment.depth()));
+    (bits.unwrap_or(0), segment.depth(), segment.replicas.to_u8())
 }
 
 /// Its hash has no fixed length.

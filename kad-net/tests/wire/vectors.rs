@@ -483,10 +483,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             "compared, unknown kind",
             Request::Compare {
                 parts: vec![(
-                    Segment {
-                        replicas: typed().replicas(),
-                        prefix: Prefix::ALL,
-                    },
+                    Segment::new(typed().replicas(), Prefix::ALL),
                     Fingerprint::default(),
                 )],
             },

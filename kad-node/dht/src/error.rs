@@ -204,6 +204,13 @@ pub enum NodeError {
          fresh value; write the record without a lease"
     )]
     NotRepublishable,
+    /// The network has no version of the record that was to be kept.
+    #[error("the network has no such record to keep; publish it first")]
+    NothingToKeep,
+    /// The read of a page may have missed entries: its holders have refused some for lack of space, most of them
+    /// have failed, or the validator has postponed some.
+    #[error("the list may lack entries, as its key is full or its holders have failed")]
+    IncompleteList,
     /// The validator of this node has postponed the record, has panicked, or has missed its deadline.
     #[error("the validator of this node has not decided about the record; try again later")]
     Undecided,

@@ -86,9 +86,9 @@ pub use self::engine::handlers::Call;
 pub use self::error::{JoinError, NodeError, NodeFailure, SpawnError};
 pub use self::node::operations::{Get, Put, Watch};
 pub use self::node::{
-    Answers, CallError, Change, Closest, DEFAULT_TTL, Handover, Node, NodeLocation, Pair,
-    PeerAnswer, Pong, Provider, ReplicaCount, ShutdownReport, SignedValue, Stale, Stored, Value,
-    topic_key,
+    Answers, CallError, Change, Closest, DEFAULT_TTL, Handover, Kept, Node, NodeLocation, Page,
+    Pair, PeerAnswer, Pong, Provider, ReplicaCount, ShutdownReport, SignedValue, Stale, Stored,
+    Value, topic_key,
 };
 pub use self::peer::Peer;
 pub use self::storage::validator::{
@@ -99,7 +99,7 @@ pub use self::storage::validator::{
 pub use bytes::Bytes;
 pub use kad_core::operation::Retention;
 pub use kad_core::protocol::MAX_CALL_BYTES;
-pub use kad_core::record::{Content, signed_key};
+pub use kad_core::record::{Content, MAX_HORIZON, signed_key};
 pub use kad_core::{
     Checked, Config, Contact, ErrorChain, Event, Key, Keypair, Kind, Listing, NetworkId,
     NetworkKind, NodeId, Parameters, PublicKey, QueryError, Record, RecordError, RecordType,

@@ -12,6 +12,7 @@ mod handover;
 mod health;
 pub(super) mod holders;
 pub(super) mod hooks;
+mod keep;
 mod leave;
 mod local;
 mod locate;
@@ -63,6 +64,7 @@ use self::external_address::ObservedAddresses;
 pub use self::handover::Handover;
 pub use self::health::{ApplicationProblem, Health, HealthProblem, HealthState};
 pub(super) use self::hooks::Applications;
+pub use self::keep::Kept;
 pub use self::leave::{Cluster, ForgetError, LeaveError, LeaveProgress};
 pub use self::local::{LocalRecord, LocalStore, Revalidated};
 pub use self::locate::NodeLocation;
@@ -73,7 +75,7 @@ pub use self::readiness::NotReady;
 pub(crate) use self::records::ReadOptions;
 pub use self::records::topic_key;
 pub use self::results::{
-    Closest, Pair, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
+    Closest, Page, Pair, PeerContacts, PeerInfo, Pong, Provider, SignedValue, Stored, Value,
 };
 pub use self::roster::{RecoverError, Roster};
 pub use self::set_aside::{SetAside, SetAsideRecord};

@@ -1,4 +1,4 @@
-//! A set of the positions of records. It returns the [`Fingerprint`] of any prefix, in logarithmic
+//! A set of the positions of records. It returns the [`Fingerprint`] of any segment, in logarithmic
 //! time.
 //!
 //! The set is the Merkle tree that [`kad_core::replication::summary`] defines: a binary tree over
@@ -9,7 +9,7 @@
 
 use std::sync::OnceLock;
 
-use kad_core::replication::summary::{Fingerprint, LEAF, Position, Prefix};
+use kad_core::replication::summary::{Fingerprint, LEAF, Position, Segment};
 
 /// Records by which a full leaf grows. Doubling its capacity would waste a third of the memory.
 const LEAF_GROWTH: usize = 8;
@@ -48,13 +48,13 @@ impl Default for Records {
 }
 
 impl Node {
-    /// The fingerprint of the records under a prefix.
-    pub(super) fn fingerprint_of(&self, prefix: Prefix) -> Fingerprint {
-        let Some(node) = self.subtree(prefix) else {
+    /// The fingerprint of the records of a segment.
+    pub(super) fn fingerprint_of(&self, segment: Segment) -> Fingerprint {
+        let Some(node) = self.subtree(segment) else {
             return Fingerprint::default();
         };
         match &node.records {
-            Records::Leaf(positions) => match with_prefix(positions, prefix) {
+            Records::Leaf(positions) => match within(positions, segment) {
                 matching if matching.len() < positions.len() => Fingerprint::leaf(matching),
                 _ => node.fingerprint(),
             },
@@ -62,22 +62,28 @@ impl Node {
         }
     }
 
-    /// Calls `visit` with each position under a prefix, in ascending order, until it returns false.
-    pub(super) fn visit(&self, prefix: Prefix, mut visit: impl FnMut(Position) -> bool) {
-        if let Some(node) = self.subtree(prefix) {
+    /// The number of records of a segment.
+    pub(super) fn count_of(&self, segment: Segment) -> usize {
+        match self.subtree(segment).map(|node| &node.records) {
+            Some(Records::Leaf(positions)) => within(positions, segment).len(),
+            Some(Records::Inner(inner)) => inner.count,
+            None => 0,
+        }
+    }
+
+    /// Calls `visit` with each position of a segment, in ascending order, until it returns false.
+    pub(super) fn visit(&self, segment: Segment, mut visit: impl FnMut(Position) -> bool) {
+        if let Some(node) = self.subtree(segment) {
             node.each_leaf(&mut |positions| {
-                with_prefix(positions, prefix)
-                    .iter()
-                    .copied()
-                    .all(&mut visit)
+                within(positions, segment).iter().copied().all(&mut visit)
             });
         }
     }
 
-    /// The first `limit` positions under a prefix.
-    pub(super) fn list(&self, prefix: Prefix, limit: usize) -> Vec<Position> {
+    /// The first `limit` positions of a segment.
+    pub(super) fn list(&self, segment: Segment, limit: usize) -> Vec<Position> {
         let mut positions = Vec::new();
-        self.visit(prefix, |position| {
+        self.visit(segment, |position| {
             positions.extend((positions.len() < limit).then_some(position));
             positions.len() < limit
         });
@@ -191,16 +197,16 @@ impl Node {
         })
     }
 
-    /// The smallest node with all records under a prefix; `None` if there are none. A leaf may have
+    /// The smallest node with all records of a segment; `None` if there are none. A leaf may have
     /// other records too.
-    fn subtree(&self, prefix: Prefix) -> Option<&Self> {
-        let first = Position::new(prefix.bits(), 0);
+    fn subtree(&self, segment: Segment) -> Option<&Self> {
+        let first = *segment.positions().start();
         let mut node = self;
         while let Records::Inner(inner) = &node.records {
-            if inner.position.common_bits(first) < inner.bit.min(prefix.len()) {
+            if inner.position.common_bits(first) < inner.bit.min(segment.depth()) {
                 return None;
             }
-            if prefix.len() <= inner.bit {
+            if segment.depth() <= inner.bit {
                 break;
             }
             node = &inner.halves[usize::from(first.bit(inner.bit))];
@@ -232,11 +238,11 @@ fn split(positions: &[Position]) -> Records {
     }))
 }
 
-/// The positions of a leaf that have a prefix.
-fn with_prefix(positions: &[Position], prefix: Prefix) -> &[Position] {
-    let last = prefix.last().to_limbs()[0];
-    let from = positions.partition_point(|position| position.key() < prefix.bits());
-    let to = positions.partition_point(|position| position.key() <= last);
+/// The positions of a leaf that are in a segment.
+fn within(positions: &[Position], segment: Segment) -> &[Position] {
+    let range = segment.positions();
+    let from = positions.partition_point(|position| position < range.start());
+    let to = positions.partition_point(|position| position <= range.end());
     &positions[from..to]
 }
 

@@ -8,10 +8,13 @@ use std::sync::atomic::Ordering;
 
 use kad_core::limits::{Quotas, Source};
 use kad_core::record::{MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SIGNED_VALUE, ReplicaClass, Slot};
-use kad_core::{Kind, Subkey, Verdict};
+use kad_core::{Kind, Subkey, UnixTime, Verdict};
 
 use super::Store;
 use crate::{Entry, MIN_COUNTED_BYTES, Scan, StoreError};
+
+/// A key with fewer subkeys than this is scanned for each new subkey, which also finds its expired records.
+const MIN_UNSCANNED: usize = 256;
 
 /// The limit that a record would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +35,7 @@ impl Full {
 }
 
 /// The records to delete when a subkey is admitted: expired records under the same key, and at most
-/// one unexpired tombstone.
+/// one withdrawal that hides nothing any more.
 pub(super) type Obsolete = Vec<(Slot, Entry)>;
 
 impl Store {
@@ -98,6 +101,7 @@ impl Store {
         slot: &Slot,
         before: Option<Entry>,
         new: &Entry,
+        is_overwrite: bool,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
         let old = before.filter(|before| !before.has_expired(self.totals.now()));
 
@@ -106,10 +110,22 @@ impl Store {
         if old.is_some_and(|old| new.deletes(&old)) {
             return Ok(Ok(Vec::new()));
         }
+        // Nor is a subnet refused a new version in the space that it has been given.
+        let takes_no_more = |old: Entry| {
+            let is_same_subnet = old.source == new.source;
+            let is_same_form = old.is_tombstone == new.is_tombstone;
+            is_same_subnet && is_same_form && new.counted_bytes() <= old.counted_bytes()
+        };
+        if is_overwrite && old.is_some_and(takes_no_more) {
+            return Ok(Ok(Vec::new()));
+        }
         // The shared set must reach a full node too, because its entries may free space there.
         if new.replicas == ReplicaClass::Shared {
             return Ok(Ok(Vec::new()));
         }
+
+        // The records that are kept for clients have a limit of their own.
+        let source = new.lease_ttl.map_or(new.source, |_| Source::UNKNOWN);
 
         // Take the old version out of the totals during the check, so that the slot is not counted
         // twice. Nothing may return early until it has been put back.
@@ -119,7 +135,7 @@ impl Store {
             .saturating_sub(before.map_or(0, |before| before.counted_bytes()));
         let admitted = match before {
             Some(before) if growth == 0 => {
-                let source = self.share_of(new.source);
+                let source = self.share_of(source);
                 let bytes = new.counted_bytes();
                 let is_admitted = self.totals.quotas().admits_republication(
                     source,
@@ -133,7 +149,7 @@ impl Store {
                     Err(Full::Quota)
                 }
             }
-            _ => self.admit_growth(slot.kind, new.source, new.counted_bytes(), growth),
+            _ => self.admit_growth(slot.kind, source, new.counted_bytes(), growth),
         };
         self.totals.replace(None, before);
 
@@ -182,8 +198,7 @@ impl Store {
     /// Checks the limit on subkeys per key, and returns the records to delete if `new` is admitted.
     ///
     /// The subkeys of a key are divided among subnets by the same quota rules as the bytes of the
-    /// store. Tombstones never keep a live record out: if the key is full, the tombstone that
-    /// expires first is evicted.
+    /// store. Tombstones have as many further subkeys, so that a deletion makes space for a live record.
     fn admit_subkey(
         &self,
         slot: &Slot,
@@ -199,14 +214,22 @@ impl Store {
             return Ok(Ok(Vec::new()));
         }
 
+        // The index may count more records than the key has, so this check errs towards the scan below.
+        let most = self.shared.count_listed(slot.key, slot.kind) as usize + self.changes.len();
+        let mut worst = Quotas::default();
+        worst.add(source, most as u64);
+        if most >= MIN_UNSCANNED && most < max as usize && worst.admits(source, 1, max.into()) {
+            return Ok(Ok(Vec::new()));
+        }
+
         // Count the key's other subkeys by subnet. Leased records are exempt from the limit.
-        let mut quotas = Quotas::default();
+        let now = self.totals.now();
         let mut others = Vec::new();
         let mut expired = Vec::new();
         for item in self.entries(Scan::slots_of(slot.key, slot.kind, None, max as usize)) {
             match item? {
                 (other, Some(entry)) if other != *slot && entry.lease_ttl.is_none() => {
-                    if entry.has_expired(self.totals.now()) {
+                    if entry.has_expired(now) {
                         expired.push((other, entry));
                     } else {
                         others.push((other, entry));
@@ -216,17 +239,28 @@ impl Store {
             }
         }
 
-        for (_, entry) in others
-            .iter()
-            .filter(|(_, entry)| new.is_tombstone || !entry.is_tombstone)
-        {
-            quotas.add(entry.source, 1);
-        }
-        let is_admitted = match extended {
-            Some(old) => quotas.admits_republication(source, old.source, 1, max.into()),
-            None => quotas.admits(source, 1, max.into()),
+        let admits = |counts: &dyn Fn(&Entry) -> bool, capacity: u64| {
+            let mut quotas = Quotas::default();
+            for (_, entry) in others.iter().filter(|(_, entry)| counts(entry)) {
+                quotas.add(entry.source, 1);
+            }
+            match extended {
+                Some(old) => quotas.admits_republication(source, old.source, 1, capacity),
+                None => quotas.admits(source, 1, capacity),
+            }
         };
-        if !is_admitted {
+
+        // A withdrawal is spent once the announcement that it has replaced would have expired.
+        let is_spent = |entry: &Entry| {
+            let has_replaced = entry.hides_until != UnixTime::default();
+            slot.kind == Kind::Provider
+                && entry.is_tombstone
+                && has_replaced
+                && entry.hides_until <= now
+        };
+        let is_alike = |entry: &Entry| entry.is_tombstone == new.is_tombstone && !is_spent(entry);
+        if !admits(&is_alike, max.into()) || !admits(&|entry| !is_spent(entry), 2 * u64::from(max))
+        {
             return Ok(Err(Full::Key));
         }
 
@@ -238,8 +272,8 @@ impl Store {
             Vec::new()
         };
         if old.is_none() && others.len() >= max as usize {
-            let withdrawals = others.into_iter().filter(|(_, entry)| entry.is_tombstone);
-            obsolete.extend(withdrawals.min_by_key(|(slot, entry)| (entry.expiry, *slot)));
+            let spent = others.into_iter().filter(|(_, entry)| is_spent(entry));
+            obsolete.extend(spent.min_by_key(|(slot, entry)| (entry.expiry, *slot)));
         }
         Ok(Ok(obsolete))
     }

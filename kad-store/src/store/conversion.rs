@@ -143,6 +143,6 @@ fn parse(id: Key, row: &Bytes) -> Option<(RawRecord, Entry)> {
     let (length, rest) = row.split_first()?;
     let (entry, body) = rest.split_at_checked(usize::from(*length))?;
     let entry = Entry::from_bytes(&id.to_bytes(), entry).ok()?;
-    let raw = RawRecord::parse(row.slice_ref(body), entry.expiry).ok()?;
+    let raw = entry.parse_unchecked(row.slice_ref(body))?;
     Some((raw, entry))
 }

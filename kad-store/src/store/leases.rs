@@ -1,11 +1,12 @@
-//! Ends leases, and updates the `Meta` rows that are stored alongside the records.
+//! Begins, passes on and ends leases, and updates the `Meta` rows that are stored alongside the records.
 
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
+use kad_core::operation::Keeper;
 use kad_core::record::{REDATED_VERSION, RawRecord, Slot, version_order};
 use kad_core::{Duration, NodeId, Rules, UnixTime};
 
-use super::{MAX_BATCH_SLOTS, Store};
+use super::{MAX_BATCH_SLOTS, SlotWrite, Store};
 use crate::meta::MetaChanges;
 use crate::tables::SlotContent;
 use crate::{Entry, Meta, Put, StoreError};
@@ -13,6 +14,69 @@ use crate::{Entry, Meta, Put, StoreError};
 /// Limit on the rows waiting for a flush. It is checked before each update, so the last update can
 /// exceed it.
 const MAX_BATCH_ROWS: usize = 4 * MAX_BATCH_SLOTS;
+
+/// The lease of a slot, as its [`Entry`] has it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Lease {
+    pub(super) ttl: Duration,
+    pub(super) due: UnixTime,
+    pub(super) is_kept: bool,
+    /// The client for which the record is kept; [`Source::UNKNOWN`] for this node.
+    pub(super) source: Source,
+}
+
+impl Lease {
+    /// The lease of a slot with the entry `old` after a write, if it has one then.
+    pub(super) fn after(write: &SlotWrite<'_>, old: Option<Entry>, now: UnixTime) -> Option<Self> {
+        let held = old.and_then(|old| {
+            let ttl = match old.lease_ttl {
+                Some(_) if write.ends_lease && old.is_kept => Duration::ZERO,
+                ttl => ttl.filter(|_| !write.ends_lease)?,
+            };
+            Some((ttl, old))
+        });
+        let was_kept = held.is_some_and(|(_, old)| old.is_kept);
+        let held_ttl = held.map_or(Duration::ZERO, |(ttl, _)| ttl);
+        let ttl = Duration::from_secs(write.requested.secs_since(now).min(u32::MAX.into()));
+
+        let (ttl, due) = match write.origin {
+            Origin::Keep { due, .. } => (held_ttl, due),
+            Origin::Republished { due } if was_kept => (held_ttl, due),
+            Origin::Lease { due } | Origin::Republished { due } => (held_ttl.max(ttl), due),
+            // A peer's write never postpones the republishing of a lease. If the new version
+            // expires sooner, the lease becomes due no later than halfway through the new TTL.
+            Origin::Peer(_) | Origin::ReadRepair(_) => match held? {
+                (_, old) if write.requested < old.expiry => (held_ttl, old.due.min(now + ttl / 2)),
+                (_, old) => (held_ttl, old.due),
+            },
+        };
+        let source = match (write.origin, held) {
+            (
+                Origin::Lease { .. }
+                | Origin::Keep {
+                    keeper: Keeper::Application,
+                    ..
+                },
+                _,
+            ) => Source::UNKNOWN,
+            (_, Some((_, old))) => old.source,
+            (
+                Origin::Keep {
+                    keeper: Keeper::Client { source, .. },
+                    ..
+                },
+                None,
+            ) => source,
+            (_, None) => Source::UNKNOWN,
+        };
+        Some(Self {
+            ttl,
+            due,
+            is_kept: was_kept || write.has_horizon || matches!(write.origin, Origin::Keep { .. }),
+            source,
+        })
+    }
+}
 
 impl Store {
     /// Reads and changes the rows of [`Meta`]. If `update` succeeds, the next flush commits its
@@ -52,12 +116,41 @@ impl Store {
     }
 
     /// Whether this node has leased the record in a slot, with the changes since the last flush. A
-    /// leased tombstone does not count.
+    /// leased tombstone does not count, unless it is kept.
     ///
     /// # Errors
     /// Errors of the backend.
     pub fn is_leased(&mut self, slot: &Slot) -> Result<bool, StoreError> {
         Ok(self.entry_of(slot)?.is_some_and(|entry| entry.is_leased()))
+    }
+
+    /// Whether a slot may be kept as `new`, within the limit for the clients of a gateway.
+    pub(super) fn may_keep(&self, keeper: Keeper, old: Option<Entry>, new: &Entry) -> bool {
+        let Keeper::Client { source, limit } = keeper else {
+            return true;
+        };
+        let is_counted = old.is_some_and(|old| old.is_kept) || new.source.is_unknown();
+        is_counted
+            || self
+                .totals
+                .kept_for_clients()
+                .admits(source, 1, limit.into())
+    }
+
+    /// Carries out [`StoreOp::Release`](kad_core::StoreOp::Release).
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn release_lease(&mut self, slot: &Slot) -> Result<(), StoreError> {
+        let now = self.totals.now();
+        let is_needed = |SlotContent { raw, entry }| {
+            let is_valid = raw.is_none_or(|raw: RawRecord| raw.valid_until() > now);
+            entry.is_kept && (is_valid || entry.hides_until > now)
+        };
+        if self.content_of(slot)?.is_some_and(is_needed) {
+            return Ok(());
+        }
+        self.stop_republishing(slot, true)
     }
 
     /// Ends the lease of a record.
@@ -77,6 +170,7 @@ impl Store {
 
         let unleased = Entry {
             lease_ttl: None,
+            is_kept: false,
             due: UnixTime::default(),
             is_held: keep || old.is_held,
             ..old

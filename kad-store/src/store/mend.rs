@@ -186,6 +186,7 @@ impl Store {
         }
 
         let raw = body.and_then(|body| RawRecord::parse(body, indexed.unwrap_or_default()).ok());
+        let raw = raw.map(|raw| raw.with_expiry(times.expiry.unwrap_or(raw.expiry())));
         let entry = match &raw {
             Some(raw) => Entry::of(raw),
             None => unknown_entry(slot, times.expiry.unwrap_or(UnixTime::NEVER)),
@@ -193,6 +194,7 @@ impl Store {
         Ok(Some(Entry {
             due: times.due.unwrap_or_default(),
             lease_ttl: times.due.map(|_| UNKNOWN_TTL),
+            is_kept: times.due.is_some() && raw.as_ref().is_some_and(RawRecord::has_horizon),
             // Only an application keeps a value out of both indexes.
             is_retained: entry.is_retained || slot.kind == Kind::Immutable && indexed.is_none(),
             ..entry
@@ -266,6 +268,8 @@ fn unknown_entry(slot: &Slot, expiry: UnixTime) -> Entry {
         expiry,
         due: UnixTime::default(),
         lease_ttl: None,
+        is_kept: false,
+        hides_until: UnixTime::default(),
         is_held: true,
         is_retained: false,
         is_protected: false,

@@ -20,6 +20,8 @@ pub(super) struct Totals {
     /// The counted bytes of all records. An expired record stays in the quota of its subnet,
     /// or one subnet could fill the store with records that wait for their deletion.
     quotas: Quotas,
+    /// The number of records that are kept for each subnet of clients.
+    kept_for_clients: Quotas,
     /// The number of leased records by the time at which they are due.
     leases_by_due: BTreeMap<UnixTime, u64>,
 }
@@ -105,12 +107,23 @@ impl Totals {
         self.usage
     }
 
+    pub(super) const fn kept_for_clients(&self) -> &Quotas {
+        &self.kept_for_clients
+    }
+
     /// The counted bytes of each subnet.
     pub(super) const fn quotas(&self) -> &Quotas {
         &self.quotas
     }
 
     fn change(&mut self, sign: Sign, entry: &Entry) {
+        if entry.is_kept && !entry.source.is_unknown() {
+            match sign {
+                Sign::Plus => self.kept_for_clients.add(entry.source, 1),
+                Sign::Minus => self.kept_for_clients.subtract(entry.source, 1),
+            }
+        }
+
         let amount = Usage {
             records: (entry.replicas != ReplicaClass::Shared).into(),
             bytes: entry.length,

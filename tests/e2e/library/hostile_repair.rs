@@ -75,7 +75,9 @@ impl Attacker {
                 },
                 Request::Compare { parts } => {
                     let mut differences = vec![Difference::Same; parts.len()];
-                    let Segment { prefix, replicas } = parts[0].0;
+                    let Segment {
+                        prefix, replicas, ..
+                    } = parts[0].0;
                     let content = Content::Plain(replicas);
                     if [Content::PLAIN, Content::CHUNK].contains(&content) {
                         let records = values

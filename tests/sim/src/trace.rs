@@ -13,7 +13,11 @@ use crate::SimAddress;
 pub struct Trace(u64);
 
 /// Records of all holders give the same bits as their prefix alone.
-fn segment_bits(Segment { replicas, prefix }: Segment) -> u64 {
+fn segment_bits(
+    Segment {
+        replicas, prefix, ..
+    }: Segment,
+) -> u64 {
     prefix.bits() ^ u64::from(prefix.len()) ^ u64::from(replicas.to_u8()) << 8
 }
 

@@ -2,10 +2,10 @@
 
 use super::lifetime::{Lifetime, Permanence};
 use crate::config::QUERY_TIMEOUT;
-use crate::interface::draft::{Draft, PutOptions, Writer};
+use crate::interface::draft::{Draft, NextVersion, PutOptions, Writer};
 use crate::interface::put_error::PutErrorKind;
 use crate::quorum::{Objections, Wait, WriteGoal};
-use crate::record::{MAX_CLOCK_SKEW, is_republishable, next_version_number, precedence};
+use crate::record::{MAX_CLOCK_SKEW, Terms, is_republishable, next_version_number, precedence};
 use crate::replication::{Write, WriteOptions};
 use crate::{Duration, Instant, Kind, Now, Record, RecordError, UnixTime};
 
@@ -24,6 +24,8 @@ pub(super) struct Attempt {
     pub(super) record: Record,
     /// The newest known version before this put.
     pub(super) previous: Option<Record>,
+    /// Whether the only condition of the put is the signed condition of its finished record.
+    pub(super) is_restoring: bool,
     /// Whether this put writes a pair without having read the current version from a quorum.
     pub(super) is_blind: bool,
     /// Whether holders reported a newer version that the verifying read then failed to find.
@@ -48,17 +50,39 @@ impl Attempt {
         // Signing checks the draft against the network's rules. The record is signed again later if
         // the put has to wait or finds a predecessor.
         let clock = writer.clock.unwrap_or_else(|| now.unix.since_epoch());
-        let version = next_version_number(0, clock);
-        let kept_until = now.unix + rules.max_ttl;
         let (issued, ttl) = lifetime.dates(now.unix);
-        let record = draft.sign(None, version, kept_until, ttl, rules, issued)?;
+        let first = NextVersion {
+            version: next_version_number(0, clock),
+            issued,
+            ttl,
+            outlives: now.unix + rules.max_ttl,
+            terms: Terms {
+                has_horizon: options.horizon.is_some(),
+                condition: None,
+            },
+        };
+        let record = draft.sign(None, first, rules)?;
 
-        if options.client.is_some() && record.expiry() == UnixTime::NEVER {
+        if options.client.is_some() && record.never_expires() {
             return Err(RecordError::NotACluster.into());
         }
-        if options.republish && !is_republishable(&record, &writer.signers, rules, now.unix) {
+        let may_lease = match (options.keep, &draft) {
+            (None, _) => {
+                !options.republish || is_republishable(&record, &writer.signers, rules, now.unix)
+            }
+            (Some(_), Draft::Record(_)) => {
+                matches!(record.kind(), Kind::Signed | Kind::Application(_))
+            }
+            (Some(_), _) => false,
+        };
+        if !may_lease {
             return Err(PutErrorKind::NotRepublishable);
         }
+
+        // A keeper has read the record, so it has prevailed.
+        let condition = record.condition().filter(|_| options.keep.is_none());
+        let is_restoring = options.expected.is_none() && condition.is_some();
+        options.expected = options.expected.into_iter().chain(condition).min();
 
         // Compare-and-swap only works on signed records. A finished record cannot be renumbered, so
         // its version must already be higher than the expected version.
@@ -79,6 +103,7 @@ impl Attempt {
             has_clock_of_peers: false,
             record,
             previous: None,
+            is_restoring,
             is_blind: false,
             has_false_report: false,
             sent: 0,
@@ -93,14 +118,37 @@ impl Attempt {
         } else {
             self.lifetime.dates(now.unix)
         };
-        self.record = self.draft.sign(
-            self.previous.as_ref(),
-            next_version_number(after, clock),
-            self.kept_until(now.unix),
-            ttl,
-            &self.writer.rules,
+        let next = NextVersion {
+            version: next_version_number(after, clock),
             issued,
-        )?;
+            ttl,
+            outlives: self.kept_until(now.unix),
+            terms: Terms {
+                has_horizon: self.options.horizon.is_some(),
+                // Trusted holders need no proof of the condition.
+                condition: self.options.expected.filter(|_| !self.lifetime.is_trusted),
+            },
+        };
+        let rules = &self.writer.rules;
+        self.record = self.draft.sign(self.previous.as_ref(), next, rules)?;
+        self.set_expiry(now.unix)
+    }
+
+    /// Sets the time until which the holders are asked to keep the record.
+    fn set_expiry(&mut self, now: UnixTime) -> Result<(), PutErrorKind> {
+        if self.record.kind() == Kind::Immutable {
+            return Ok(());
+        }
+
+        let is_for_client = self.options.client.is_some();
+        let previous = self.previous.as_ref();
+        let expiry = self
+            .lifetime
+            .expiry(&self.record, previous, is_for_client, now);
+        self.record = self.record.with_expiry(expiry);
+        if is_for_client && self.record.expiry() <= now {
+            return Err(RecordError::Expired.into());
+        }
         Ok(())
     }
 
@@ -112,13 +160,26 @@ impl Attempt {
             UnixTime::NEVER => Duration::MAX,
             end => Duration::from_secs(end.secs_since(issued)),
         };
-        self.draft
-            .sign(None, version, UnixTime::NEVER, ttl, rules, issued)
+        let next = NextVersion {
+            version,
+            issued,
+            ttl,
+            outlives: UnixTime::NEVER,
+            terms: Terms {
+                has_horizon: self.record.has_horizon(),
+                condition: None,
+            },
+        };
+        let fallback = self.draft.sign(None, next, rules)?;
+        Ok(fallback.with_expiry(UnixTime::NEVER))
     }
 
-    /// The time until which holders must keep the next version.
+    /// The time until which the next version of a pair has to be valid.
     pub(super) fn kept_until(&self, now: UnixTime) -> UnixTime {
-        let previous = self.previous.as_ref().map(|previous| previous.expiry());
+        let previous = self
+            .previous
+            .as_ref()
+            .map(|previous| previous.valid_until());
         (self.lifetime).kept_until(previous, self.options.republish, now)
     }
 
@@ -135,9 +196,9 @@ impl Attempt {
         let cached = self.previous_version();
         let has_waited = now.monotonic > self.started.1;
         if cached.is_some() || self.lifetime.permanence == Permanence::Expected || has_waited {
-            self.sign(cached.unwrap_or(0), now)?;
+            return self.sign(cached.unwrap_or(0), now);
         }
-        Ok(())
+        self.set_expiry(now.unix)
     }
 
     /// The request to send the record to its holders.
@@ -168,6 +229,7 @@ impl Attempt {
                 quorum: options.quorum,
             },
             client: options.client,
+            keep: options.keep,
         }
     }
 
@@ -175,6 +237,7 @@ impl Attempt {
     pub(super) fn is_valid_at(&self, peers_time: UnixTime, now: UnixTime) -> bool {
         let ttl = self.lifetime.ttl;
         let (issued, end) = match &self.draft {
+            Draft::Record(record) if record.end() <= now => (now, now + MAX_CLOCK_SKEW),
             Draft::Record(record) => (record.issued().unwrap_or(now), record.end()),
             // A writer whose clock is more than `MAX_CLOCK_SKEW` behind would reject the current
             // version as postdated, and so could not outbid it.

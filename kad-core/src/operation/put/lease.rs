@@ -29,9 +29,10 @@ impl LeaseChange {
         // A client may have replayed the leased version itself.
         let replaces_pair =
             attempt.record.kind() == Kind::KeyValue && attempt.options.client.is_none();
+        let is_kept = attempt.options.keep.is_some() || attempt.record.has_horizon();
         if attempt.lifetime.is_permanent() {
             Self::End
-        } else if attempt.republishes() && !attempt.record.is_tombstone() {
+        } else if attempt.republishes() && (is_kept || !attempt.record.is_tombstone()) {
             Self::Take
         } else if replaces_pair && !attempt.republishes() {
             Self::End

@@ -3,7 +3,7 @@
 use crate::interface::draft::{DEFAULT_TTL, Draft, PutOptions};
 use crate::interface::put_error::PutErrorKind;
 use crate::interface::retention::Retention;
-use crate::record::MIN_REPUBLISH_TTL;
+use crate::record::{MAX_HORIZON, MIN_REPUBLISH_TTL};
 use crate::{Config, Duration, Kind, Record, RecordError, Rules, UnixTime};
 
 /// The minimum TTL. Record timestamps have a resolution of one second.
@@ -12,15 +12,17 @@ const MIN_TTL: Duration = Duration::from_secs(1);
 /// The TTL of a put, and what it has learned about the versions that it must outlive.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lifetime {
-    /// The TTL, unless the record is permanent.
+    /// The TTL or the horizon, unless the record is permanent.
     pub(super) ttl: Duration,
     max_ttl: Duration,
     /// Whether the draft is a deletion or a pair without a TTL, which lasts as long as it can.
     is_unlimited: bool,
-    /// Whether the caller has given a TTL that applies.
+    /// Whether the caller has given a TTL or a horizon that applies.
     has_ttl: bool,
     kind: Kind,
     pub(super) permanence: Permanence,
+    /// Whether the holders store a record for longer than the maximum TTL at a time.
+    pub(super) is_trusted: bool,
     /// The latest expiry of any earlier version that this put has seen. The new version must not
     /// expire sooner, or the earlier version could reappear.
     outlives: UnixTime,
@@ -44,6 +46,8 @@ impl Lifetime {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, PutErrorKind> {
+        check_horizon(draft, options)?;
+
         let is_pair = matches!(draft, Draft::Pair { .. });
         let is_deletion = draft.value().is_none();
         let is_unlimited = is_deletion || is_pair && options.ttl.is_none();
@@ -55,17 +59,26 @@ impl Lifetime {
             }
             _ => options
                 .ttl
+                .or(options.horizon)
                 .unwrap_or_else(|| DEFAULT_TTL.min(rules.max_ttl)),
         };
         let lifetime = Self {
             ttl,
             max_ttl: rules.max_ttl,
             is_unlimited,
-            has_ttl: options.ttl.is_some() && !is_deletion,
+            has_ttl: options.ttl.or(options.horizon).is_some() && !is_deletion,
             kind: draft.kind(),
             permanence: Permanence::Unavailable,
+            is_trusted: false,
             outlives: UnixTime::default(),
         };
+
+        // A finished record may be a marker, or may be close to its horizon.
+        if let Draft::Record(record) = draft
+            && (record.is_extended() || options.keep.is_some())
+        {
+            return Ok(lifetime);
+        }
 
         let min = if lifetime.needs_republishing(options) && !is_deletion {
             MIN_REPUBLISH_TTL
@@ -82,7 +95,8 @@ impl Lifetime {
             return Err(PutErrorKind::TtlTooShort { min });
         }
         let may_be_permanent = is_pair || matches!(draft, Draft::Signed { .. });
-        if may_be_permanent && ttl.as_secs() > rules.max_ttl.as_secs() {
+        if may_be_permanent && options.horizon.is_none() && ttl.as_secs() > rules.max_ttl.as_secs()
+        {
             return Err(RecordError::BadTtl.into());
         }
         Ok(lifetime)
@@ -93,7 +107,8 @@ impl Lifetime {
     /// A pair without a TTL is kept alive by republishing. A tombstone takes over the lease of its
     /// slot, or this node would keep republishing an older version beyond the tombstone's expiry.
     pub(super) const fn needs_republishing(&self, options: &PutOptions) -> bool {
-        (options.republish || self.is_unlimited) && options.client.is_none()
+        (options.republish || options.keep.is_some() || self.is_unlimited)
+            && options.client.is_none()
     }
 
     /// Whether the holders keep this record or its tombstone indefinitely.
@@ -120,7 +135,7 @@ impl Lifetime {
         self.outlives = self.outlives.max(expiry);
     }
 
-    /// The time until which holders must keep a new version, so that it hides `previous` and all
+    /// The time until which a new version of a pair has to be valid, so that it hides `previous` and all
     /// other older versions.
     pub(super) fn kept_until(
         &self,
@@ -130,25 +145,48 @@ impl Lifetime {
     ) -> UnixTime {
         let met = self.outlives.max(previous.unwrap_or_default());
         let longest = now + self.max_ttl;
-        let is_pair = self.kind == Kind::KeyValue;
         match self.permanence {
-            Permanence::Expected if self.is_permanent() => UnixTime::NEVER,
-            Permanence::Expected if is_pair && is_republished => UnixTime::NEVER,
+            Permanence::Expected if self.is_permanent() || is_republished => UnixTime::NEVER,
             Permanence::Expected => met,
-            Permanence::Unavailable if !is_pair => longest,
             Permanence::Refused if met == UnixTime::NEVER => longest,
             Permanence::Refused | Permanence::Unavailable => met.max(longest),
         }
     }
 
+    /// The expiry for the replicas of a record: for as long as it is valid and `previous` is held, as far as
+    /// the holders allow.
+    pub(super) fn expiry(
+        &self,
+        record: &Record,
+        previous: Option<&Record>,
+        is_for_client: bool,
+        now: UnixTime,
+    ) -> UnixTime {
+        if is_for_client {
+            // No keeper hides old versions in a trusted network, so a client must not store them again.
+            let start = record.issued().filter(|_| self.is_trusted);
+            return (record.valid_until()).min(start.unwrap_or(now) + self.max_ttl);
+        }
+
+        let hidden = previous.filter(|old| old.kind() == Kind::Signed && !old.is_postdated(now));
+        let hidden = hidden.map(|old| old.expiry().max(old.valid_until()));
+        let wanted = record.expiry().max(record.valid_until());
+        let wanted = wanted.max(hidden.unwrap_or_default());
+        if self.is_trusted {
+            wanted
+        } else {
+            wanted.min(now + self.max_ttl)
+        }
+    }
+
     /// What keeps a written record in the network.
     pub(super) fn retention(&self, record: &Record, is_leased: bool, config: &Config) -> Retention {
-        if record.end() == UnixTime::NEVER {
+        if record.end().min(record.expiry()) == UnixTime::NEVER {
             Retention::Permanent
         } else if is_leased {
             Retention::lease(
                 record.kind(),
-                self.ttl,
+                self.ttl.min(self.max_ttl),
                 self.max_ttl,
                 config.republish_interval,
             )
@@ -156,4 +194,15 @@ impl Lifetime {
             Retention::Expiring
         }
     }
+}
+
+fn check_horizon(draft: &Draft, options: &PutOptions) -> Result<(), RecordError> {
+    let Some(horizon) = options.horizon else {
+        return Ok(());
+    };
+    let is_signed_value = matches!(draft, Draft::Signed { value: Some(_), .. });
+    if !is_signed_value || options.ttl.is_some() || !(MIN_TTL..=MAX_HORIZON).contains(&horizon) {
+        return Err(RecordError::BadHorizon);
+    }
+    Ok(())
 }

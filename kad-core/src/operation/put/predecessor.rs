@@ -69,22 +69,30 @@ pub(super) fn follow(
     read: Read,
     now: Now,
 ) -> Result<AfterRead, PutErrorKind> {
-    if attempt.options.client.is_some()
-        && let Some(previous) = &attempt.previous
-    {
-        // Another gateway has delivered the same record first.
-        if *previous == attempt.record {
-            return Ok(AfterRead::Send);
-        }
-        // A client's record expires, and the permanent version could then return.
-        if previous.expiry() == UnixTime::NEVER {
-            return Err(RecordError::NotACluster.into());
-        }
+    let previous = attempt.previous.as_ref();
+    // Another gateway has delivered the same record first, or a keeper stores it again.
+    let is_repeated =
+        previous.is_some_and(|previous| previous.as_bytes() == attempt.record.as_bytes());
+    if is_repeated && (attempt.options.client.is_some() || attempt.is_restoring) {
+        attempt.options.expected.take_if(|_| attempt.is_restoring);
+        attempt.refresh(now)?;
+        return Ok(AfterRead::Send);
+    }
+
+    // A client's pair expires, and the permanent version could then return.
+    let is_permanent_pair =
+        |record: &Record| record.kind() == Kind::KeyValue && record.never_expires();
+    if attempt.options.client.is_some() && previous.is_some_and(is_permanent_pair) {
+        return Err(RecordError::NotACluster.into());
     }
 
     let current = attempt.previous_version();
     let newest = current.unwrap_or(0);
+    let has_expired = previous.is_some_and(|previous| previous.valid_until() <= now.unix);
     match attempt.options.expected {
+        Some(0) if has_expired => {}
+        // A signed condition only rules out later versions, so a lost record can be stored again.
+        Some(expected) if expected > newest && attempt.is_restoring => {}
         Some(expected) if expected > newest && read != Read::All => return Ok(AfterRead::ReadAll),
         Some(expected) if expected != newest => return Err(PutErrorKind::Conflict { current }),
         _ => {}

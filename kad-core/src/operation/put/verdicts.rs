@@ -99,8 +99,8 @@ fn is_permanence_refused<A>(attempt: &Attempt, stored: &Stored<A>) -> bool {
         .refusals()
         .filter(|&verdict| verdict == refusal)
         .count();
-    let needs_trust = attempt.lifetime.permanence == Permanence::Expected
-        || attempt.record.expiry() == UnixTime::NEVER;
+    let needs_trust =
+        attempt.lifetime.permanence == Permanence::Expected || attempt.record.never_expires();
 
     attempt.is_pair()
         && needs_trust
@@ -161,7 +161,9 @@ fn judge_lease(
 ) -> Result<Option<Judgement>, PutErrorKind> {
     match verdict {
         // The deadline has passed while the local store was still writing the lease.
-        None if attempt.sets_pair() && LeaseChange::of(attempt) == LeaseChange::Take => {
+        None if attempt.options.keep.is_some()
+            || attempt.sets_pair() && LeaseChange::of(attempt) == LeaseChange::Take =>
+        {
             Err(PutErrorKind::StoreFailed)
         }
         None | Some(Verdict::Stored | Verdict::Unchanged) => Ok(None),

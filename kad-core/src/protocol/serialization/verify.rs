@@ -11,7 +11,7 @@ use crate::protocol::message::{
 };
 use crate::protocol::summary::{Difference, MAX_COMPARED, MAX_LISTED, MAX_MARKS};
 use crate::record::RawRecord;
-use crate::{Record, Rules, UnixTime};
+use crate::{Kind, Record, Rules, UnixTime};
 
 /// A deserialized message exceeds a limit of the protocol. Answer such a request with
 /// [`Rejection::Malformed`](crate::protocol::Rejection::Malformed), and pass
@@ -44,6 +44,9 @@ fn check_bytes<'a>(records: impl Iterator<Item = &'a RawRecord>) -> Result<(), I
 
 /// Limits the expiry of an immutable value, as the sender's clock may be ahead.
 fn with_valid_expiry(raw: &RawRecord, rules: &Rules, now: UnixTime) -> RawRecord {
+    if raw.kind() != Kind::Immutable {
+        return raw.clone();
+    }
     raw.with_expiry(raw.expiry().min(now + rules.max_ttl))
 }
 

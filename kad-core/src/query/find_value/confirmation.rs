@@ -8,9 +8,13 @@
 //! A read does not wait for late nodes if they are too few to hide a successful write.
 //!
 //! In a cluster, each majority of the holders has each acknowledged write, whatever their coverage.
+//!
+//! In an open network, a compare-and-swap that its holders have refused must not win because one stranger
+//! serves it. So it loses against a version that breaks its condition, if a quorum has that version.
 
 use alloc::vec::Vec;
 
+use super::versions::HolderSet;
 use super::{FindValueTask, peer_id};
 use crate::lookup::Lookup;
 use crate::protocol::message::Coverage;
@@ -45,9 +49,50 @@ impl<A: Address> FindValueTask<A> {
         decide(&tally, Goal::ConfirmEarly { answers }).is_met()
     }
 
+    /// Whether further answers may overrule the newest version. The read that verifies a swap asks all
+    /// holders, and has to see each rival that may still prevail.
+    pub(super) fn is_disputed(&self) -> bool {
+        let may_overrule = !self.policy.network.trusts_peers && self.read != Read::All;
+        may_overrule && !self.versions.rivals().is_empty()
+    }
+
+    /// Overrules the newest version if a quorum has one of its rivals.
+    pub(super) fn settle_dispute(&mut self, lookup: &Lookup<A>) {
+        if !self.is_disputed() {
+            return;
+        }
+        let mut rivals = self.versions.rivals().iter();
+        if let Some(rival) = rivals.position(|(_, holders)| self.is_quorum(*holders, lookup)) {
+            self.versions.overrule(rival);
+        }
+    }
+
+    fn is_quorum(&self, holders: HolderSet, lookup: &Lookup<A>) -> bool {
+        let mut poll = self.voters.poll(self.request.key, lookup.candidates());
+        poll.local = self.policy.holder_id.map(|_| Vote::Pending);
+        let indexed = self.holders.iter().enumerate();
+        for (_, holder) in indexed.filter(|(index, _)| holders.contains(*index)) {
+            match &holder.contact {
+                Some(peer) if lookup.is_among_closest(peer.id) => poll.cast(peer, Vote::Yes),
+                Some(_) => {}
+                None => {
+                    let vote = |id| self.local_vote(id, lookup, Evidence::Records);
+                    poll.local = self.policy.holder_id.map(vote);
+                }
+            }
+        }
+
+        let tally = poll.tally(self.request.kind, self.policy.k, false);
+        decide(&tally, Goal::Confirm { answers: None }).is_met()
+    }
+
     /// Whether the requests in flight are likely to complete the quorum.
     pub(super) fn has_asked_enough(&self, lookup: &Lookup<A>) -> bool {
-        if self.read != Read::Quorum || self.has_overflow() || self.defence.is_probing() {
+        if self.read != Read::Quorum
+            || self.has_overflow()
+            || self.is_disputed()
+            || self.defence.is_probing()
+        {
             return false;
         }
         // A cluster asks all holders at once, so that no read waits for a dead minority.
@@ -110,7 +155,7 @@ impl<A: Address> FindValueTask<A> {
         // quorums need not overlap. Any node may then have the only record.
         let needs_all = match self.read {
             Read::First | Read::Large | Read::All | Read::CountReplicas => true,
-            Read::Quorum | Read::AtLeast(_) | Read::Providers(_) => {
+            Read::Quorum | Read::Page(_) | Read::AtLeast(_) | Read::Providers(_) => {
                 matches!(self.request.kind, Kind::Immutable | Kind::Provider)
                     && self.holders.is_empty()
             }

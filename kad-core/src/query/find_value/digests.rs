@@ -44,7 +44,8 @@ pub(super) struct Digests<A> {
     is_enabled: bool,
     known: BTreeMap<Digest, Record>,
     known_bytes: usize,
-    /// The greatest verified version, if the key has one record. Older versions are not fetched.
+    /// The greatest verified version, if the key has one record. Older versions are not fetched,
+    /// unless they break its condition.
     newest: u64,
     /// Peers that were asked for digests, and have not answered.
     asked: BTreeSet<NodeId>,
@@ -139,7 +140,10 @@ impl<A: Address> Digests<A> {
                 continue;
             };
             if record.kind().has_one_version() {
-                self.newest = self.newest.max(record.version());
+                let needed = record
+                    .condition()
+                    .map_or(record.version(), |expected| expected + 1);
+                self.newest = self.newest.max(needed);
             }
             if self.known_bytes < MAX_KNOWN_BYTES {
                 self.known.entry(record.digest()).or_insert_with(|| {

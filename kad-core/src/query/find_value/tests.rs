@@ -13,6 +13,7 @@ pub(crate) fn client_read<A: Address>(
     defence: SybilDefence,
 ) -> FindValueTask<A> {
     let policy = ReadPolicy {
+        now: crate::UnixTime::default(),
         operation: None,
         holder_id: None,
         coverage: Coverage::Full,

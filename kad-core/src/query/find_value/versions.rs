@@ -6,11 +6,12 @@
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
+use core::mem;
 
-use crate::Subkey;
 use crate::limits::source::Source;
 use crate::protocol::message::MAX_RECORDS;
-use crate::record::{Record, precedence};
+use crate::record::{Record, breaks_condition, precedence, version_order};
+use crate::{Subkey, UnixTime};
 
 /// The most subkeys after which a read asks for further pages.
 const MAX_PAGED: usize = super::MAX_PAGES * MAX_RECORDS;
@@ -66,6 +67,10 @@ pub(super) struct Versions {
     unshared: BTreeMap<Source, usize>,
     /// Whether a record was dropped at a limit.
     has_dropped: bool,
+    /// The versions that break the condition of the newest version, with their holders.
+    rivals: Vec<(Record, HolderSet)>,
+    /// Whether a rival has taken the place of the newest version.
+    is_overruled: bool,
 }
 
 impl Versions {
@@ -105,20 +110,50 @@ impl Versions {
                 }
 
                 let order = precedence(&record, &newest.record);
-                if order.is_lt() {
+                if order.is_lt() || self.is_overruled && breaks_condition(&newest.record, &record) {
                     newest.stale.0 |= sender.0;
+                    if breaks_condition(&record, &newest.record) {
+                        add_rival(&mut self.rivals, record, sender);
+                    }
                 } else if order.is_eq() {
                     newest.current.0 |= sender.0;
+                    if record.expiry() > newest.record.expiry() {
+                        newest.record = record;
+                    }
                 } else if has_bytes || length <= newest.record.as_bytes().len() {
                     self.bytes = self.bytes + length - newest.record.as_bytes().len();
                     newest.stale.0 |= newest.current.0;
-                    newest.current = sender;
-                    newest.record = record;
+                    let holders = mem::replace(&mut newest.current, sender);
+                    let replaced = mem::replace(&mut newest.record, record);
+                    add_rival(&mut self.rivals, replaced, holders);
+                    (self.rivals).retain(|(rival, _)| breaks_condition(rival, &newest.record));
                 } else {
                     self.has_dropped = true;
                 }
             }
         }
+    }
+
+    /// The versions that break the condition of the newest version, with their holders.
+    pub(super) fn rivals(&self) -> &[(Record, HolderSet)] {
+        &self.rivals
+    }
+
+    /// Puts one of the [`rivals`](Self::rivals) in the place of the newest version.
+    pub(super) fn overrule(&mut self, rival: usize) {
+        let (record, holders) = mem::take(&mut self.rivals).swap_remove(rival);
+        let Some(newest) = self.newest.values_mut().next() else {
+            return;
+        };
+        self.bytes = record.as_bytes().len();
+        self.is_overruled = true;
+        newest.stale.0 = (newest.stale.0 | newest.current.0) & !holders.0;
+        newest.current = holders;
+        newest.record = record;
+    }
+
+    pub(super) const fn is_overruled(&self) -> bool {
+        self.is_overruled
     }
 
     fn has_space(&self, length: usize) -> bool {
@@ -163,12 +198,12 @@ impl Versions {
         all.into_iter().map(|newest| &newest.record).collect()
     }
 
-    /// The records, without tombstones, whose subkeys this subnet or several subnets have sent.
-    pub(super) fn live_with(&self, source: Source) -> impl Iterator<Item = &Record> {
+    /// The live records whose subkeys this subnet or several subnets have sent.
+    pub(super) fn live_with(&self, source: Source, now: UnixTime) -> impl Iterator<Item = &Record> {
         let all = self.newest.values();
         all.filter(move |newest| newest.sole_source.is_none_or(|sole| sole == source))
             .map(|newest| &newest.record)
-            .filter(|record| !record.is_tombstone())
+            .filter(move |record| record.is_live(now))
     }
 
     /// The newest versions of which a holder has sent an older version. Each comes with the index
@@ -192,5 +227,15 @@ impl Versions {
     /// Whether further pages are of no use, as their records might not fit.
     pub(super) fn is_full(&self) -> bool {
         self.has_dropped || self.newest.len() >= MAX_PAGED
+    }
+}
+
+/// Each holder adds at most one version.
+fn add_rival(rivals: &mut Vec<(Record, HolderSet)>, record: Record, holders: HolderSet) {
+    let is_same = |(rival, _): &&mut (Record, HolderSet)| version_order(rival, &record).is_eq();
+    match rivals.iter_mut().find(is_same) {
+        Some((_, known)) => known.0 |= holders.0,
+        None if holders.0 != 0 => rivals.push((record, holders)),
+        None => {}
     }
 }

@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::{MAX_PROVIDER_PAYLOAD, Slot};
-use kad_core::{
-    Announcement, ErrorChain, Event, Keypair, Kind, NodeId, QueryError, Record, UnixTime,
-};
+use kad_core::{Announcement, ErrorChain, Event, Keypair, Kind, QueryError, Record, UnixTime};
 use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::{split_address, with_address, without_address};
@@ -115,9 +113,8 @@ impl Node {
         let mut address = None;
         let mut scan = Some(Scan::all(MAX_PAGE_RECORDS).due_by(UnixTime::from_secs(u64::MAX)));
         while let Some(page) = scan {
-            let own = self.id();
             let (slots, next) = self
-                .read_store(move |reader| announcements_of(own, reader, page))
+                .read_store(move |reader| leased_announcements(reader, page))
                 .await?;
             scan = next;
 
@@ -162,9 +159,11 @@ impl Node {
         }
 
         let stored = self.read_store(move |reader| reader.get(&slot)).await?;
-        let Some(stored) =
-            stored.filter(|stored| stored.lease_ttl.is_some() && !stored.raw.is_tombstone())
-        else {
+        let Some(stored) = stored.filter(|stored| {
+            stored.lease_ttl.is_some()
+                && !stored.raw.is_tombstone()
+                && stored.raw.author() == Some(self.keypair().public())
+        }) else {
             return Ok(());
         };
 
@@ -175,7 +174,7 @@ impl Node {
         }
 
         let issued = stored.raw.issued().unwrap_or_default();
-        let ttl = Duration::from_secs(stored.raw.expiry().secs_since(issued));
+        let ttl = Duration::from_secs(stored.raw.end().secs_since(issued));
         let now = self.now();
         let announcement = Announcement {
             key: slot.key,
@@ -186,7 +185,13 @@ impl Node {
             expiry: now + ttl,
             payload: Some(&payload),
         };
-        let record = Record::provider(self.keypair(), &announcement, self.rules(), now)?;
+        let record = Record::provider_instance(
+            self.keypair(),
+            stored.raw.instance(),
+            &announcement,
+            self.rules(),
+            now,
+        )?;
 
         let options = PutOptions::default()
             .republish(true)
@@ -196,14 +201,13 @@ impl Node {
     }
 }
 
-/// The slots of a provider's leased announcements in one page, and the scan of the next page.
-fn announcements_of(
-    provider: NodeId,
+/// The slots of the leased announcements in one page, and the scan of the next page.
+fn leased_announcements(
     reader: &Reader,
     scan: Scan,
 ) -> Result<(Vec<Slot>, Option<Scan>), StoreError> {
     let (entries, next) = reader.entries(&scan)?;
     let slots = entries.into_iter().map(|(slot, _)| slot);
-    let slots = slots.filter(|slot| slot.kind == Kind::Provider && slot.subkey == provider.into());
+    let slots = slots.filter(|slot| slot.kind == Kind::Provider);
     Ok((slots.collect(), next.map(|next| scan.after(next))))
 }

@@ -45,8 +45,12 @@ pub struct Revalidated {
     pub undecided: u64,
 }
 
-/// A verified record, and whether it is leased.
-type StoredRecord = (Record, bool);
+/// A verified record with its metadata.
+type StoredRecord = (Record, kad_store::Entry);
+
+const fn is_leased(entry: &kad_store::Entry) -> bool {
+    entry.lease_ttl.is_some() || entry.is_retained
+}
 
 /// The records and the leases on one node, as returned by [`Node::local_store`].
 #[derive(Debug, Clone, Copy)]
@@ -73,8 +77,9 @@ impl LocalStore<'_> {
     pub fn records(self, kind: Option<Kind>) -> BoxStream<'static, Result<LocalRecord, NodeError>> {
         let policy = self.node.inner.policy.clone();
         let to_items = move |page: Vec<StoredRecord>| {
-            let items = page.into_iter().map(|(record, is_leased)| {
+            let items = page.into_iter().map(|(record, stored)| {
                 let entry = policy.entry(&record);
+                let is_leased = is_leased(&stored);
                 Ok(LocalRecord { entry, is_leased })
             });
             stream::iter(Vec::from_iter(items))
@@ -98,6 +103,20 @@ impl LocalStore<'_> {
         self,
         keys: impl RangeBounds<Key>,
     ) -> BoxStream<'static, Result<Entry, NodeError>> {
+        let policy = self.node.inner.policy.clone();
+        self.leased_pages(keys, |kind| kind != Kind::Immutable)
+            .map_ok(|page| stream::iter(page).map(Ok))
+            .try_flatten()
+            .map_ok(move |(record, _)| policy.entry(&record))
+            .try_filter(|entry| ready(!entry.is_deletion))
+            .boxed()
+    }
+
+    pub(super) fn leased_pages(
+        self,
+        keys: impl RangeBounds<Key>,
+        is_wanted: impl Fn(Kind) -> bool + Copy + Send + Sync + 'static,
+    ) -> BoxStream<'static, Result<Vec<StoredRecord>, NodeError>> {
         let keys = (keys.start_bound().cloned(), keys.end_bound().cloned());
 
         // A scan includes both of its bounds, so the filter below drops an excluded key.
@@ -110,12 +129,12 @@ impl LocalStore<'_> {
         let last = key_or(keys.1, all.last.key);
         let scan = Scan::keys(first, last, PAGE_SIZE).leased();
 
-        let policy = self.node.inner.policy.clone();
-        self.local_pages(scan, |kind| kind != Kind::Immutable)
-            .map_ok(|page| stream::iter(page).map(Ok))
-            .try_flatten()
-            .map_ok(move |(record, _)| policy.entry(&record))
-            .try_filter(move |entry| ready(keys.contains(&entry.key) && !entry.is_deletion))
+        let within_bounds = move |mut page: Vec<StoredRecord>| {
+            page.retain(|(record, _)| keys.contains(&record.key()));
+            page
+        };
+        self.local_pages(scan, is_wanted)
+            .map_ok(within_bounds)
             .boxed()
     }
 
@@ -176,10 +195,10 @@ impl LocalStore<'_> {
                 .await;
 
             let mut refused = Vec::new();
-            for ((record, is_leased), decision) in page.iter().zip(decisions) {
+            for ((record, stored), decision) in page.iter().zip(decisions) {
                 match decision {
                     Decision::Accept => report.accepted += 1,
-                    Decision::Refuse(_) if *is_leased => report.leased += 1,
+                    Decision::Refuse(_) if is_leased(stored) => report.leased += 1,
                     Decision::Refuse(_) => refused.push((record.slot(), record.mark())),
                     Decision::Later => report.undecided += 1,
                 }
@@ -285,7 +304,7 @@ fn read_page(
             Err(error) => return Err(error),
         };
         if let Ok(record) = stored.verify(rules, now) {
-            records.push((record, entry.lease_ttl.is_some() || entry.is_retained));
+            records.push((record, entry));
         }
     }
 

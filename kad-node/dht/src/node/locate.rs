@@ -44,7 +44,7 @@ impl Node {
         let contact = closest.into_iter().find(|contact| contact.id == id);
         let scope = self.scope();
         let read =
-            peer_record.and_then(|record| Some((PeerRecord::of(&record, scope)?, record.expiry())));
+            peer_record.and_then(|record| Some((PeerRecord::of(&record, scope)?, record.end())));
         let (peer_record, expires) = read.unzip();
         Ok(
             (contact.is_some() || peer_record.is_some()).then_some(NodeLocation {

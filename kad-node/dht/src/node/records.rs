@@ -2,11 +2,11 @@
 
 use kad_core::outcome::{self, QueryStats};
 use kad_core::record::chosen_key;
-use kad_core::{Command, Contact, Key, Kind, Listing, NodeId, Read, Record};
+use kad_core::{Command, Contact, Key, Kind, Listing, NodeId, Read, Record, Subkey};
 use kad_net::quic::NodeAddress;
 use kad_net::wire::announcement::split_address;
 
-use super::{Node, Provider, Value};
+use super::{Node, Page, Provider, Value};
 
 use crate::{Entry, NodeError, Refusal};
 
@@ -55,6 +55,21 @@ impl Node {
         Ok(self.entries_of(&found))
     }
 
+    /// The entries of a typed record after a cursor.
+    pub(super) async fn read_page(
+        &self,
+        key: Key,
+        kind: Kind,
+        after: Option<Subkey>,
+        options: ReadOptions,
+    ) -> Result<Page, NodeError> {
+        let (found, _) = self.find(key, kind, Read::Page(after), options).await?;
+        Ok(Page {
+            entries: self.entries_of(&found),
+            next: found.next,
+        })
+    }
+
     pub(super) fn entries_of(&self, found: &outcome::Found<NodeAddress>) -> Listing<Entry> {
         let to_entry = |record| self.inner.policy.entry(record);
         let mut items = Vec::from_iter(found.records.iter().map(to_entry));
@@ -89,7 +104,8 @@ impl Node {
             address,
             public_key,
             payload,
-            expires: announcement.expiry(),
+            instance: announcement.as_bytes().slice_ref(announcement.instance()),
+            expires: announcement.end(),
         })
     }
 

@@ -9,8 +9,10 @@ pub use kad_core::outcome::Pong;
 use kad_core::outcome::{self, QueryStats};
 use kad_core::quorum::ReplicaCount;
 use kad_core::record::Content;
-use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, Record, UnixTime};
+use kad_core::{Contact, Key, Listing, NodeId, PublicKey, QueryId, Record, Subkey, UnixTime};
 use kad_net::quic::NodeAddress;
+
+use crate::Entry;
 
 /// The nodes closest to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,6 +112,9 @@ pub struct Stored {
     pub is_superseded: bool,
     /// When it expires, unless it is republished; [`UnixTime::NEVER`] if it is permanent.
     pub expires: UnixTime,
+    /// The time until which any node can [keep](crate::operations::SignedRecords::keep) it alive, if it has a
+    /// [horizon](crate::Put::horizon).
+    pub horizon: Option<UnixTime>,
     /// What keeps it in the network: its holders for good, a lease of this node, or only its TTL.
     pub retention: Retention,
     /// Requests and time until the put succeeded.
@@ -135,6 +140,7 @@ impl Stored {
             previous: written.previous,
             is_superseded: written.is_superseded,
             expires: written.expires,
+            horizon: written.horizon,
             retention: written.retention,
             stats,
             query,
@@ -154,6 +160,9 @@ pub struct SignedValue {
     pub owner: PublicKey,
     /// When the value ends; [`UnixTime::NEVER`] if it is [permanent](Retention::Permanent).
     pub expires: UnixTime,
+    /// Whether `expires` is a [horizon](crate::Put::horizon). In an open network, the value then lasts that long
+    /// only if a node [keeps](crate::operations::SignedRecords::keep) it.
+    pub has_horizon: bool,
     /// Whether a read quorum has answered. Only a [stale](crate::Get::allow_stale) value lacks that.
     pub is_confirmed: bool,
     /// Number of holders that answered. Some may have had an older version.
@@ -194,6 +203,17 @@ impl Pair {
     }
 }
 
+/// A part of the entries of a key, as returned by [`Records::page`](crate::operations::Records::page).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page {
+    /// The entries in the order of their subkeys. The list is complete if it lacks no entry between the two
+    /// cursors. It may be empty although further pages follow.
+    pub entries: Listing<Entry>,
+    /// The cursor for the next page; `None` if this is the last page.
+    pub next: Option<Subkey>,
+}
+
 /// A provider of the content that a key names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -205,6 +225,8 @@ pub struct Provider {
     pub address: Option<NodeAddress>,
     /// The public key of the provider.
     pub public_key: PublicKey,
+    /// The name of the [instance](crate::Put::instance); empty if the provider has given none.
+    pub instance: Bytes,
     /// The payload that the provider's application added.
     pub payload: Bytes,
     /// When the announcement expires.

@@ -77,6 +77,7 @@ impl NewestVersion {
                 version: record.version(),
                 owner,
                 expires: record.end(),
+                has_horizon: record.has_horizon(),
                 holders: self.holders,
                 stats: self.stats,
                 is_confirmed: self.is_confirmed,

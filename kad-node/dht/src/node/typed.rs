@@ -27,6 +27,7 @@ pub(crate) struct CatchPanics<T>(pub(crate) T);
 
 impl<T: RecordType> RecordType for CatchPanics<T> {
     const ID: RecordTypeId = T::ID;
+    const HAS_HORIZON: bool = T::HAS_HORIZON;
 
     fn check(&self, key: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
         // The methods of a record type are pure functions, so a panic leaves no broken state.

@@ -115,7 +115,7 @@ impl Node {
     ) -> BoxStream<'static, Result<Listing<Record>, NodeError>> {
         let view = View::for_client(key, kind, client);
         self.observe(view, true, |_, view, now, _| {
-            let records = view.records().filter(|record| record.expiry() > now);
+            let records = view.records().filter(|record| record.valid_until() > now);
             let is_confirmed = view.failure.is_none();
             vec![Listing::new(
                 records.cloned().collect(),
@@ -160,6 +160,7 @@ impl Node {
         let identity = |provider: &Provider| {
             (
                 provider.id,
+                provider.instance.clone(),
                 provider.address.clone(),
                 provider.payload.clone(),
             )

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
 use kad_core::driver::Leased;
 use kad_core::limits::Source;
@@ -362,7 +361,7 @@ impl Policy {
 fn to_entry(record: &Record) -> Entry {
     let (name, value) = match record.kind() {
         Kind::Provider => (
-            Bytes::new(),
+            record.as_bytes().slice_ref(record.instance()),
             split_address::<NodeAddress>(&record.value(), Scope::Any).1,
         ),
         _ => (record.as_bytes().slice_ref(record.name()), record.value()),
@@ -379,6 +378,7 @@ fn to_entry(record: &Record) -> Entry {
         is_deletion: record.is_tombstone()
             || record.kind() == Kind::KeyValue && Some(record.end()) <= record.issued(),
         expires: record.end(),
+        has_horizon: record.has_horizon(),
     }
 }
 

@@ -82,16 +82,16 @@ fn denied_page(
     Ok((slots, next.map(|next| scan.after(next))))
 }
 
-/// Whether the record in a slot is on the deny list. Only signed records and key-value pairs are
-/// read, because their slots do not contain the publisher.
+/// Whether the record in a slot is on the deny list. A record is read only to learn its publisher.
 fn is_denied(denied: &DenyList, reader: &Reader, slot: &Slot) -> Result<bool, StoreError> {
     let is_signed_by_denied = match slot.kind {
-        Kind::Provider => denied.contains_publisher(slot.subkey.to_node_id()),
-        Kind::Signed | Kind::KeyValue if denied.has_publishers() => match reader.get(slot) {
-            Err(StoreError::Corrupt { .. }) => false,
-            stored => stored?.is_some_and(|stored| denied.has(slot.key, &stored.raw)),
-        },
-        Kind::Immutable | Kind::Signed | Kind::KeyValue | Kind::Application(_) => false,
+        Kind::Signed | Kind::Provider | Kind::KeyValue if denied.has_publishers() => {
+            match reader.get(slot) {
+                Err(StoreError::Corrupt { .. }) => false,
+                stored => stored?.is_some_and(|stored| denied.has(slot.key, &stored.raw)),
+            }
+        }
+        _ => false,
     };
     Ok(is_signed_by_denied || denied.contains_key(slot.key))
 }

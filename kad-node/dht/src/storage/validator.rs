@@ -117,10 +117,10 @@ pub struct Entry {
     pub kind: Kind,
     /// The key in the DHT.
     pub key: Key,
-    /// The key that the writer has chosen for a key-value pair or a typed record, or the salt of a
-    /// signed record. Empty for the other kinds.
+    /// The key that the writer has chosen for a key-value pair or a typed record, the salt of a
+    /// signed record, or the instance of a provider. Empty for an immutable value.
     pub name: Bytes,
-    /// The subkey of a typed record, or the id of a provider.
+    /// The subkey of a typed record, or the id of a provider that has no instance.
     pub subkey: Subkey,
     /// The version; 0 for an immutable value.
     pub version: u64,
@@ -137,6 +137,8 @@ pub struct Entry {
     pub is_deletion: bool,
     /// The time from which readers no longer get the value, unless it is republished.
     pub expires: UnixTime,
+    /// Whether `expires` is a [horizon](crate::Put::horizon), until which any node can keep the record alive.
+    pub has_horizon: bool,
 }
 
 impl Entry {

@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 
 use futures::stream::BoxStream;
 use kad_core::limits::Source;
-use kad_core::operation::{Draft, PutOptions};
+use kad_core::operation::{Draft, Keeper, PutOptions};
+use kad_core::record::Slot;
 use kad_core::{Contact, Key, Kind, Listing, Read, Record};
 
 use crate::node::ReadOptions;
-use crate::{Node, NodeError, Stored};
+use crate::{Kept, Node, NodeError, Stored};
 
 /// Reads the records under a key from a quorum, in the order of their subkeys. Tombstones are
 /// included, and the list is empty only if it is confirmed.
@@ -42,6 +43,16 @@ pub async fn put(
     options.expected = expected;
     options.client = Some(client);
     node.put_draft(Draft::Record(record), options).await
+}
+
+/// Keeps a signed record alive for a client, if the node keeps fewer than `limit` records for clients, and the
+/// client's subnet is within its quota of them.
+///
+/// # Errors
+/// [`NodeError::StoreFull`] at the limit, and as for [`keep`](crate::operations::SignedRecords::keep).
+pub async fn keep(node: &Node, key: Key, source: Source, limit: u32) -> Result<Kept, NodeError> {
+    let slot = Slot::new(key, Kind::Signed);
+    node.keep(slot, Keeper::Client { source, limit }).await
 }
 
 /// Yields up to 256 KiB of the records under a key whenever they may have changed. The lookups of

@@ -255,10 +255,10 @@ impl Generator {
         let key = replay.key();
         let victim = one(&mut self.rng, &self.victims).id;
         let number = one(&mut self.rng, &[None, Some(0), Some(u64::MAX)]);
-        let segment = Segment {
-            replicas: one(&mut self.rng, &[ReplicaClass::All, ReplicaClass::KeyValue]),
-            prefix: Prefix::ALL,
-        };
+        let segment = Segment::new(
+            one(&mut self.rng, &[ReplicaClass::All, ReplicaClass::KeyValue]),
+            Prefix::ALL,
+        );
 
         let requests = every_variant! {
             Request::Ping => Request::Ping,

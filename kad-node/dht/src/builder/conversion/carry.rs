@@ -147,10 +147,11 @@ impl Target {
 
     /// Verifies a record for the earliest time that its dates allow, so that no clock matters.
     fn verify(&self, raw: &RawRecord) -> Option<Record> {
-        let earliest = match (raw.date(), raw.expiry()) {
+        let earliest = match (raw.date(), raw.valid_until()) {
+            (Some(date), _) if raw.has_horizon() => date - MAX_CLOCK_SKEW,
             (Some(date), UnixTime::NEVER) => date - MAX_CLOCK_SKEW,
             (Some(date), expiry) => date.max(expiry - self.rules.max_ttl) - MAX_CLOCK_SKEW,
-            (None, expiry) => expiry - Duration::from_secs(1),
+            (None, expiry) => expiry.min(raw.expiry()) - Duration::from_secs(1),
         };
         Record::verify(raw.clone(), &self.rules, earliest).ok()
     }
@@ -161,7 +162,7 @@ impl Target {
         let Kind::Application(id) = raw.kind() else {
             return Outcome::Fits;
         };
-        if raw.expiry() <= now + MAX_CLOCK_SKEW + self.rules.max_ttl {
+        if raw.has_horizon() || raw.valid_until() <= now + MAX_CLOCK_SKEW + self.rules.max_ttl {
             return Outcome::Fits;
         }
         match Record::typed(id, raw.name(), raw.value(), &self.rules, now) {
@@ -182,12 +183,20 @@ impl Target {
         let issued = self.issued(raw, raw.end(), now);
         let ttl = if raw.end() == UnixTime::NEVER {
             Duration::MAX
+        } else if raw.has_horizon() {
+            let rest = Duration::from_secs(raw.end().secs_since(issued));
+            rest.max(if raw.is_tombstone() {
+                self.rules.max_ttl
+            } else {
+                Duration::ZERO
+            })
         } else if raw.is_tombstone() {
             self.rules.max_ttl
         } else {
             Duration::from_secs(raw.end().secs_since(issued)).min(self.rules.max_ttl)
         };
         let record = sign_again(raw, signer, ttl, &self.rules, issued).ok()?;
+        let record = record.with_expiry(raw.expiry());
         Some(self.replacement(raw, record, entry, was_valid, now))
     }
 
@@ -203,7 +212,7 @@ impl Target {
 
         // Choose the dates. Only a lease keeps a pair without a TTL in an open network.
         let becomes_lease = loses_permanence && raw.end() == UnixTime::NEVER;
-        let issued = match (raw.end(), raw.expiry()) {
+        let issued = match (raw.end(), raw.valid_until()) {
             _ if loses_permanence => raw.issued()?.max(now),
             (UnixTime::NEVER, _) => raw.issued()?,
             (end, UnixTime::NEVER) => self.issued(raw, end, now),
@@ -218,7 +227,7 @@ impl Target {
             }
             end => end.min(longest),
         };
-        let expiry = match raw.expiry() {
+        let expiry = match raw.valid_until() {
             UnixTime::NEVER if !loses_permanence => UnixTime::NEVER,
             UnixTime::NEVER => longest,
             expiry if self.is_open() => expiry.clamp(longest, longest + MAX_CLOCK_SKEW),
@@ -268,7 +277,7 @@ impl Target {
             Kind::KeyValue | Kind::Signed if raw.is_tombstone() => raw.expiry() > now,
             Kind::KeyValue if self.is_anonymous(raw) => entry.is_leased(),
             Kind::KeyValue => entry.lease_ttl.is_some() && self.rules.end_of_ttl(raw).is_none(),
-            Kind::Signed => entry.lease_ttl.is_some_and(has_no_ttl),
+            Kind::Signed => !raw.has_horizon() && entry.lease_ttl.is_some_and(has_no_ttl),
             _ => false,
         };
         lasts && raw.expiry() != UnixTime::NEVER && self.kind.is_some_and(NetworkKind::is_trusted)
@@ -301,28 +310,21 @@ impl Target {
         was_valid: bool,
         now: UnixTime,
     ) -> Option<Box<Carried>> {
-        if raw.kind() != Kind::Signed || !needs_permanence(raw, entry, now) {
+        if raw.kind() != Kind::Signed || !raw.never_expires() || raw.is_tombstone() {
             return None;
         }
 
-        let ttl = Duration::from_secs(raw.end().secs_since(raw.issued()?)).min(self.rules.max_ttl);
-        let is_leased = entry.is_leased() || raw.end() == UnixTime::NEVER;
+        let ttl = self.rules.max_ttl;
         let version = SignedVersion {
             salt: raw.salt(),
             version: raw.version().saturating_add(1),
             issued: now,
-            expiry: if is_leased {
-                now + ttl
-            } else {
-                raw.end().min(now + ttl)
-            },
+            expiry: now + ttl,
             value: Some(raw.value()),
         };
         let record = Record::signed(self.key_of_author(raw)?, &version, &self.rules, now).ok()?;
-        if is_leased {
-            entry.lease_ttl = Some(ttl);
-            entry.source = Source::UNKNOWN;
-        }
+        entry.lease_ttl = Some(ttl);
+        entry.source = Source::UNKNOWN;
         Some(self.replacement(raw, record, entry, was_valid, now))
     }
 
@@ -378,7 +380,7 @@ impl Target {
     /// Whether the record is a pair of trusted nodes that the holders of an open network would refuse.
     fn is_refused_by_strangers(&self, raw: &RawRecord, entry: Entry, now: UnixTime) -> bool {
         let written = UnixTime::from_micros(raw.version()) - 2 * MAX_CLOCK_SKEW;
-        let expires_early = raw.expiry() < written + self.rules.max_ttl;
+        let expires_early = raw.valid_until() < written + self.rules.max_ttl;
         raw.kind() == Kind::KeyValue && (expires_early || needs_permanence(raw, entry, now))
     }
 }

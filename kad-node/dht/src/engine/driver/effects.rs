@@ -181,6 +181,12 @@ impl Driver {
                 (!storage.run(load, self.on_written(id))).then_some(StoreReply::Failed)
             }
             StoreOp::Check { record, purpose } => return self.check(id, record, purpose),
+            StoreOp::Release { slot } => {
+                let release = move |store: &mut Store| {
+                    store.release_lease(&slot).map(|()| StoreReply::LeaseEnded)
+                };
+                (!storage.run(release, self.on_written(id))).then_some(StoreReply::Failed)
+            }
             StoreOp::EndLease { slot } => return self.end_lease(id, slot),
             op => {
                 self.read(id, op, now.unix);

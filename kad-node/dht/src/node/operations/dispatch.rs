@@ -20,6 +20,7 @@ pub(super) enum Write {
         id: RecordTypeId,
         key: Bytes,
         value: Bytes,
+        is_deletion: bool,
     },
 }
 
@@ -69,7 +70,12 @@ impl Node {
     ) -> Result<Stored, NodeError> {
         let mut draft = match what {
             Write::Draft(draft) => draft,
-            Write::Typed { id, key, value } => self.typed_draft(id, &key, &value)?,
+            Write::Typed {
+                id,
+                key,
+                value,
+                is_deletion,
+            } => self.typed_draft(id, &key, &value, is_deletion)?,
         };
 
         // The node would overwrite such a record with its next peer record.
@@ -99,36 +105,36 @@ impl Node {
         options: PutOptions,
         done: impl FnMut(KeyOutcome<Stored>) + Send,
     ) -> Result<BatchReport, NodeError> {
-        let drafts =
-            match what {
-                WriteMany::Pairs { pairs } => Items::new(
-                    pairs.map(|(key, value)| (chosen_key(&key), self.pair_draft(key, value))),
-                ),
-                WriteMany::Immutable { values } => Items::new(values.map(|value| {
-                    let draft = Draft::Immutable(value);
-                    (draft.slot().key, Ok(draft))
-                })),
-                WriteMany::Typed { id, records } => Items::new(records.map(move |(key, value)| {
-                    (chosen_key(&key), self.typed_draft(id, &key, &value))
-                })),
-                WriteMany::Provider {
-                    provider,
-                    keys,
-                    mut payload,
-                } => {
-                    if let Some(payload) = &mut payload {
-                        *payload = self.announced_payload(&provider, payload).await;
-                    }
-                    Items::new(keys.map(move |key| {
-                        let draft = Draft::Provider {
-                            provider: provider.clone(),
-                            key,
-                            payload: payload.clone(),
-                        };
-                        (key, Ok(draft))
-                    }))
+        let drafts = match what {
+            WriteMany::Pairs { pairs } => Items::new(
+                pairs.map(|(key, value)| (chosen_key(&key), self.pair_draft(key, value))),
+            ),
+            WriteMany::Immutable { values } => Items::new(values.map(|value| {
+                let draft = Draft::Immutable(value);
+                (draft.slot().key, Ok(draft))
+            })),
+            WriteMany::Typed { id, records } => Items::new(records.map(move |(key, value)| {
+                (chosen_key(&key), self.typed_draft(id, &key, &value, false))
+            })),
+            WriteMany::Provider {
+                provider,
+                keys,
+                mut payload,
+            } => {
+                if let Some(payload) = &mut payload {
+                    *payload = self.announced_payload(&provider, payload).await;
                 }
-            };
+                Items::new(keys.map(move |key| {
+                    let draft = Draft::Provider {
+                        provider: provider.clone(),
+                        key,
+                        instance: Bytes::new(),
+                        payload: payload.clone(),
+                    };
+                    (key, Ok(draft))
+                }))
+            }
+        };
 
         self.put_drafts(drafts, options, done).await
     }
@@ -152,7 +158,15 @@ impl Node {
         id: RecordTypeId,
         key: &[u8],
         value: &[u8],
+        is_deletion: bool,
     ) -> Result<Draft, RecordError> {
-        Record::typed(id, key, value, self.rules(), self.now()).map(Draft::Record)
+        let record = Record::typed(id, key, value, self.rules(), self.now())?;
+        match (is_deletion, record.is_tombstone()) {
+            (true, false) => Err(RecordError::Invalid("the value authorises no deletion")),
+            (false, true) => Err(RecordError::Invalid(
+                "the value is a deletion; pass it to `delete`",
+            )),
+            _ => Ok(Draft::Record(record)),
+        }
     }
 }

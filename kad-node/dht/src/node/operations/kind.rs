@@ -4,11 +4,11 @@
 //! |---|---|---|
 //! | [`KeyValue`] | `ttl`, `republish` | `quorum`, `allow_stale` |
 //! | [`Immutable`] | `ttl`, `republish` | |
-//! | [`Signed`] | `ttl`, `republish`, `owner`, `version`, `expected` | `quorum`, `allow_stale` |
-//! | [`Announcement`] | `ttl`, `republish`, `owner`, `payload` | `quorum`, `allow_stale`, `limit` |
+//! | [`Signed`] | `ttl`, `horizon`, `republish`, `owner`, `version`, `expected` | `quorum`, `allow_stale` |
+//! | [`Announcement`] | `ttl`, `republish`, `owner`, `instance`, `payload` | `quorum`, `allow_stale`, `limit` |
 //! | [`Typed`] | `republish` | `quorum`, `allow_stale` |
 //! | [`Prebuilt`] | `republish` | |
-//! | [`Deletion`] | `owner`, `version` and `expected`, if the deleted kind has them | |
+//! | [`Deletion`] | `owner`, `instance`, `version` and `expected`, if the deleted kind has them | |
 //!
 //! Any other option does not compile. A deletion has no TTL:
 //!
@@ -97,6 +97,12 @@ impl HasOwner for Signed {}
 impl HasOwner for Announcement {}
 impl HasOwner for Deletion<Signed> {}
 impl HasOwner for Deletion<Announcement> {}
+
+/// Kinds of which one writer can have several records under a key.
+pub trait HasInstance {}
+
+impl HasInstance for Announcement {}
+impl HasInstance for Deletion<Announcement> {}
 
 /// Kinds whose version the writer can choose and compare.
 pub trait HasVersion {}

@@ -84,6 +84,7 @@ impl Providers<'_> {
         let what = Write::Draft(Draft::Provider {
             provider: self.node.inner.keypair.clone(),
             key,
+            instance: Bytes::new(),
             payload,
         });
         Put::new(self.node, what)

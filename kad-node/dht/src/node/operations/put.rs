@@ -13,7 +13,9 @@ use kad_core::operation::Draft;
 use kad_core::{Keypair, Record};
 
 use super::dispatch::Write;
-use super::kind::{Announcement, HasLease, HasOwner, HasTtl, HasVersion, Prebuilt};
+use super::kind::{
+    Announcement, HasInstance, HasLease, HasOwner, HasTtl, HasVersion, Prebuilt, Signed,
+};
 use super::lazy::Lazy;
 use super::to_bytes;
 use crate::node::PutOptions;
@@ -101,9 +103,8 @@ impl<K> Put<K> {
     /// replaced, and so does a signed record among trusted nodes. Any other record lasts for
     /// [24 hours](crate::DEFAULT_TTL).
     ///
-    /// A signed record never ends before the TTL of the version that it replaces, because holders that
-    /// missed the write would otherwise bring the old version back. To remove a record sooner,
-    /// delete it.
+    /// A signed record never ends before the TTL of the version that it replaces. To remove a record
+    /// sooner, delete it.
     pub fn ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self
     where
         K: HasTtl,
@@ -123,7 +124,7 @@ impl<K> Put<K> {
     /// immutable value. [`Stored::retention`] says how long the record survives after this node
     /// stops. With a TTL below 10 s, the write fails with [`NodeError::TtlTooShort`].
     ///
-    /// The node can republish immutable values, records of its own key and of its
+    /// The node can republish immutable values, records with a [horizon](Put::horizon), records of its own key and of its
     /// [signers](crate::Builder::signer), and typed records whose type returns
     /// [fresh values](crate::RecordType::republish). Any other write fails with
     /// [`NodeError::NotRepublishable`]. If the local store does not take the replica, the
@@ -149,6 +150,18 @@ impl<K> Put<K> {
         ) = self.what()
         {
             *owner = Arc::new(keypair.clone());
+        }
+        self
+    }
+
+    /// Names one of several instances of a service, with at most 64 bytes. Each instance of a provider has
+    /// its own announcement, and withdraws alone. Default: empty.
+    pub fn instance(mut self, name: impl AsRef<[u8]>) -> Self
+    where
+        K: HasInstance,
+    {
+        if let Write::Draft(Draft::Provider { instance, .. }) = self.what() {
+            *instance = to_bytes(name);
         }
         self
     }
@@ -185,6 +198,19 @@ impl<K> Put<K> {
 
     fn what(&mut self) -> &mut Write {
         &mut self.write.arguments().what
+    }
+}
+
+impl Put<Signed> {
+    /// Signs, in place of a TTL, for how long this version is valid: up to
+    /// [10 years](crate::MAX_HORIZON).
+    ///
+    /// Trusted nodes store the record for that long. An open network stores it for the maximum TTL at a
+    /// time, so it lasts only while a node [keeps](super::SignedRecords::keep) it, which needs no key. With
+    /// [`republish`](Self::republish), this node does that.
+    pub fn horizon(mut self, horizon: impl Into<Option<Duration>>) -> Self {
+        self.options().horizon = horizon.into();
+        self
     }
 }
 

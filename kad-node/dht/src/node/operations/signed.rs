@@ -3,14 +3,15 @@
 use std::convert::identity;
 
 use bytes::Bytes;
-use kad_core::operation::Draft;
+use futures::stream::BoxStream;
+use kad_core::operation::{Draft, Keeper};
 use kad_core::record::{Slot, signed_key};
 use kad_core::{Key, Kind, NodeId};
 
 use super::dispatch::Write;
 use super::kind::{Deletion, Signed};
 use super::{Get, Put, Watch, to_bytes};
-use crate::{Change, Node, SignedValue};
+use crate::{Change, Kept, Node, NodeError, SignedValue};
 
 /// The signed records of a network, as returned by [`Node::signed`].
 ///
@@ -56,6 +57,7 @@ impl SignedRecords<'_> {
     }
 
     /// Deletes the record under `salt`, with a signed tombstone that outlives every older version.
+    /// In an open network, this node [keeps](Self::keep) the tombstone until the horizon of the deleted version.
     pub fn delete(self, salt: impl AsRef<[u8]>) -> Put<Deletion<Signed>> {
         self.write(to_bytes(salt), None)
     }
@@ -81,6 +83,47 @@ impl SignedRecords<'_> {
         Watch::new(self.node, move |node, options| {
             node.watch_slot(slot, options, identity)
         })
+    }
+
+    /// Keeps the record of `owner` under `salt` alive until its [horizon](Put::horizon), without its key.
+    ///
+    /// This node stores the newest version, and republishes it daily from its own quota, also after a restart.
+    /// It follows later versions and deletions, and stops when no version that it has seen is valid. A version
+    /// without a horizon still ends with its TTL.
+    ///
+    /// # Errors
+    /// [`NodeError::NothingToKeep`], and the errors of a [`Get`] and of a [`Put`] that
+    /// [republishes](Put::republish). The record is then not kept, unless it was before.
+    pub async fn keep(self, owner: NodeId, salt: impl AsRef<[u8]>) -> Result<Kept, NodeError> {
+        self.node.check_publisher(owner)?;
+        self.keep_by_key(signed_key(owner, salt.as_ref())).await
+    }
+
+    /// Like [`keep`](Self::keep), by the [key](signed_key) of the record.
+    ///
+    /// # Errors
+    /// As for [`keep`](Self::keep).
+    pub async fn keep_by_key(self, key: Key) -> Result<Kept, NodeError> {
+        let slot = Slot::new(key, Kind::Signed);
+        self.node.keep(slot, Keeper::Application).await
+    }
+
+    /// The signed records that this node keeps alive, in the order of their keys.
+    pub fn kept(self) -> BoxStream<'static, Result<Kept, NodeError>> {
+        self.node.local_store().kept(Kind::Signed, ..)
+    }
+
+    /// Stops keeping a record, which stays until its holders drop it. Returns whether it was kept.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`] if the store fails.
+    pub async fn stop_keeping(
+        self,
+        owner: NodeId,
+        salt: impl AsRef<[u8]>,
+    ) -> Result<bool, NodeError> {
+        let slot = Slot::new(signed_key(owner, salt.as_ref()), Kind::Signed);
+        self.node.local_store().stop_keeping(slot).await
     }
 
     fn write<K>(self, salt: Bytes, value: Option<Bytes>) -> Put<K> {

@@ -1,14 +1,17 @@
 //! The operations on records of the application's own types.
 
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use kad_core::operation::Keeper;
 use kad_core::record::Slot;
-use kad_core::{Kind, Listing, Read, RecordType, RecordTypeId, Subkey};
+use kad_core::{Kind, Listing, Read, RecordError, RecordType, RecordTypeId, Subkey};
 
 use super::dispatch::{Items, Write, WriteMany};
-use super::kind::Typed;
+use super::kind::{Deletion, Typed};
 use super::{Get, GetMany, Put, PutMany, Watch, to_bytes};
 use crate::node::KeyOutcome;
 use crate::node::many::ReadKind;
-use crate::{Entry, Node, NodeError};
+use crate::{Entry, Kept, Node, NodeError, Page};
 
 /// The records of one [`RecordType`], as returned by [`Node::records`].
 ///
@@ -72,24 +75,94 @@ impl Records<'_> {
     /// [`republish`](Put::republish), this node keeps the record alive with the values that
     /// [`RecordType::republish`] returns.
     pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Put<Typed> {
-        let what = Write::Typed {
-            id: self.id,
-            key: to_bytes(key),
-            value: to_bytes(value),
-        };
-        Put::new(self.node, what)
+        self.write(to_bytes(key), to_bytes(value), false)
+    }
+
+    /// Deletes an entry. `proof` is a value that the check of the type accepts as a
+    /// [deletion](crate::Checked::deletion), and from which it derives the subkey and the version.
+    ///
+    /// The holders keep this tombstone for at least as long as the value that it replaces.
+    pub fn delete(self, key: impl AsRef<[u8]>, proof: impl AsRef<[u8]>) -> Put<Deletion<Typed>> {
+        self.write(to_bytes(key), to_bytes(proof), true)
     }
 
     /// Reads the newest entry of each subkey of a key, in the order of the subkeys.
     ///
     /// A holder keeps [256 subkeys](crate::Builder::max_subkeys) of a key, and a read collects
     /// about 1,000 subkeys or 16 MiB. The list says whether it [is complete](Listing::is_complete).
+    /// [`entries`](Self::entries) reads any number.
     pub fn get(self, key: impl AsRef<[u8]>) -> Get<Typed, Listing<Entry>> {
         let kind = self.kind();
         let key = self.node.checked_key(kind, key.as_ref());
         Get::new(self.node, async move |node, options| {
             node.read_entries(key?, kind, options.read).await
         })
+    }
+
+    /// Reads the next 64 or so entries of a key, in the order of their subkeys. `after` is `None` for the first
+    /// page, and then the [`next`](Page::next) cursor of the previous page, which any node can continue.
+    ///
+    /// The pages have each entry once that exists throughout, and any other entry at most once.
+    pub fn page(self, key: impl AsRef<[u8]>, after: Option<Subkey>) -> Get<Typed, Page> {
+        let kind = self.kind();
+        let key = self.node.checked_key(kind, key.as_ref());
+        Get::new(self.node, async move |node, options| {
+            node.read_page(key?, kind, after, options.read).await
+        })
+    }
+
+    /// Reads all entries of a key, one [page](Self::page) at a time. The stream ends after an error, which is
+    /// that of a [`Get`], or [`NodeError::IncompleteList`] after the last entry if any page was not complete.
+    pub fn entries(self, key: impl AsRef<[u8]>) -> BoxStream<'static, Result<Entry, NodeError>> {
+        let Self { node, id } = self;
+        let key = to_bytes(key);
+        let node = node.clone();
+
+        // The state is the cursor, unless the last page was read, and whether all pages were complete.
+        let pages = stream::try_unfold((Some(None), true), move |(cursor, is_complete)| {
+            let page = cursor.map(|after| Records { node: &node, id }.page(&key, after));
+            async move {
+                let Some(page) = page else {
+                    return if is_complete {
+                        Ok(None)
+                    } else {
+                        Err(NodeError::IncompleteList)
+                    };
+                };
+                let Page { entries, next } = page.await?;
+                let state = (next.map(Some), is_complete && entries.is_complete);
+                Ok(Some((stream::iter(entries).map(Ok), state)))
+            }
+        });
+        pages.try_flatten().boxed()
+    }
+
+    /// Keeps one entry alive for as long as its type accepts its value, as
+    /// [`SignedRecords::keep`](super::SignedRecords::keep) does for a signed record.
+    ///
+    /// # Errors
+    /// As for [`SignedRecords::keep`](super::SignedRecords::keep).
+    pub async fn keep(self, key: impl AsRef<[u8]>, subkey: Subkey) -> Result<Kept, NodeError> {
+        let slot = self.slot(key.as_ref(), subkey)?;
+        self.node.keep(slot, Keeper::Application).await
+    }
+
+    /// The entries of this type that this node keeps alive, in the order of their keys.
+    pub fn kept(self) -> BoxStream<'static, Result<Kept, NodeError>> {
+        self.node.local_store().kept(self.kind(), ..)
+    }
+
+    /// Stops keeping an entry, which stays until its holders drop it. Returns whether it was kept.
+    ///
+    /// # Errors
+    /// [`NodeError::Record`] for an invalid key, or [`NodeError::Store`].
+    pub async fn stop_keeping(
+        self,
+        key: impl AsRef<[u8]>,
+        subkey: Subkey,
+    ) -> Result<bool, NodeError> {
+        let slot = self.slot(key.as_ref(), subkey)?;
+        self.node.local_store().stop_keeping(slot).await
     }
 
     /// Reports the current entries of a key, and another list as soon as an entry appears, changes
@@ -143,10 +216,24 @@ impl Records<'_> {
         key: impl AsRef<[u8]>,
         subkey: Subkey,
     ) -> Result<bool, NodeError> {
-        let kind = self.kind();
-        let key = self.node.checked_key(kind, key.as_ref())?;
-        let slot = Slot { key, kind, subkey };
+        let slot = self.slot(key.as_ref(), subkey)?;
         self.node.local_store().end_lease(slot).await
+    }
+
+    fn write<K>(self, key: Bytes, value: Bytes, is_deletion: bool) -> Put<K> {
+        let what = Write::Typed {
+            id: self.id,
+            key,
+            value,
+            is_deletion,
+        };
+        Put::new(self.node, what)
+    }
+
+    fn slot(self, key: &[u8], subkey: Subkey) -> Result<Slot, RecordError> {
+        let kind = self.kind();
+        let key = self.node.checked_key(kind, key)?;
+        Ok(Slot { key, kind, subkey })
     }
 
     const fn kind(self) -> Kind {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kad_core::limits::Source;
 use kad_core::outcome::{Found, QueryStats};
-use kad_core::record::precedence;
+use kad_core::record::{breaks_condition, precedence};
 use kad_core::{Key, Kind, NodeId, Record, Subkey, UnixTime};
 use kad_net::quic::NodeAddress;
 
@@ -169,11 +169,15 @@ impl View {
 
     /// Whether the record would replace a greater version that has expired. A single holder must not
     /// cause that, as it may have made up that version to make the view forget a deletion.
+    /// Likewise, only a read can decide between a swap and a version that breaks its condition.
     pub(super) fn would_go_back(&self, record: &Record, now: UnixTime) -> bool {
         let held = self.records.get(&record.subkey());
-        record.key() == self.key
-            && held
-                .is_some_and(|(held, _)| held.expiry() <= now && precedence(record, held).is_lt())
+        let needs_read = |(held, _): &(Record, _)| {
+            held.expiry() <= now && precedence(record, held).is_lt()
+                || breaks_condition(held, record)
+                || breaks_condition(record, held)
+        };
+        record.key() == self.key && held.is_some_and(needs_read)
     }
 
     /// Returns whether the view has changed.
@@ -182,11 +186,15 @@ impl View {
         if (slot.key, slot.kind) != (self.key, self.kind) {
             return false;
         }
+
+        // A keeper extends a record with a horizon without a notification.
+        let record = &record.with_expiry(record.expiry().max(record.valid_until()));
         if let Some((held, sender)) = self.records.get_mut(&slot.subkey)
             && held.expiry() > now
             && precedence(record, held).is_le()
+            && !breaks_condition(record, held)
         {
-            if held == record && *sender != holder {
+            if held.as_bytes() == record.as_bytes() && *sender != holder {
                 *sender = None;
             }
             return false;
@@ -213,7 +221,7 @@ impl View {
         if self
             .records
             .get(&subkey)
-            .is_some_and(|(held, _)| held == record)
+            .is_some_and(|(held, _)| held.as_bytes() == record.as_bytes())
         {
             self.remove(subkey);
         }

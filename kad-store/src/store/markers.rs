@@ -1,0 +1,92 @@
+//! Of two versions that meet in a slot, the winner stays for as long as the loser could return.
+//!
+//! The winner may end before that. It is then a *marker*, which readers do not get, and which keeps all
+//! smaller versions out.
+
+use kad_core::record::{RawRecord, precedence, version_order};
+use kad_core::{Duration, Kind, UnixTime};
+
+use super::Store;
+use crate::Entry;
+
+/// How long a slot keeps its record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Lifespan {
+    pub(super) expiry: UnixTime,
+    /// See [`Entry::hides_until`].
+    pub(super) hides_until: UnixTime,
+}
+
+impl Lifespan {
+    pub(super) const fn of(entry: &Entry) -> Self {
+        Self {
+            expiry: entry.expiry,
+            hides_until: entry.hides_until,
+        }
+    }
+
+    pub(super) fn until(expiry: UnixTime) -> Self {
+        Self {
+            expiry,
+            hides_until: UnixTime::default(),
+        }
+    }
+}
+
+impl Store {
+    /// The lifespan of `new` in place of a record with this entry. `old` is `None` if that record is damaged.
+    pub(super) fn succeed(
+        &self,
+        entry: &Entry,
+        old: Option<&RawRecord>,
+        new: &RawRecord,
+    ) -> Lifespan {
+        let now = self.totals.now();
+        let own = Lifespan::until(new.expiry());
+
+        // The dates of a postdated record are wrong. The writer of a pair outlives a permanent version itself.
+        let is_postdated = old.is_some_and(|old| match &self.rules {
+            Some(rules) => rules.is_postdated(old, now),
+            None => old.is_postdated(now),
+        });
+        if is_postdated || new.kind() == Kind::KeyValue && entry.never_expires() {
+            return own;
+        }
+
+        let mut hides_until = entry.hides_until;
+        if let Some(old) = old
+            && !matches!(new.kind(), Kind::Immutable | Kind::KeyValue)
+            && version_order(old, new).is_ne()
+        {
+            hides_until = hides_until.max(old.valid_until());
+        }
+
+        // A version with a horizon may be due at its holders, and its keeper needs time to find the successor.
+        let max_ttl = (self.rules.as_ref()).map_or(Duration::ZERO, |rules| rules.max_ttl);
+        Lifespan {
+            expiry: (own.expiry.max(entry.expiry)).max(hides_until.min(now + max_ttl)),
+            hides_until,
+        }
+    }
+}
+
+/// The lifespan of the `stored` record after `other` has failed to replace it.
+pub(super) fn outlast(entry: &Entry, stored: &RawRecord, other: &RawRecord) -> Lifespan {
+    let mut lifespan = Lifespan::of(entry);
+    if precedence(other, stored).is_eq() {
+        lifespan.expiry = lifespan.expiry.max(other.expiry());
+    } else if may_precede(other, stored) {
+        lifespan.expiry = lifespan.expiry.max(other.expiry());
+        lifespan.hides_until = lifespan.hides_until.max(other.valid_until());
+    }
+    lifespan
+}
+
+/// Whether `loser` is an older version that must stay hidden. A smaller version that was written after the end
+/// of `winner` is not: its writer has started again, and its attempts must not prolong the marker.
+fn may_precede(loser: &RawRecord, winner: &RawRecord) -> bool {
+    let was_written_before = loser.issued().is_some_and(|issued| issued < winner.end());
+    loser.kind() != Kind::KeyValue
+        && version_order(loser, winner).is_lt()
+        && (loser.has_horizon() || was_written_before)
+}
