@@ -72,22 +72,22 @@ class AgainstDaemons:
             yield
 
     def signed_record(self, signer: Identity | None = None, network: Network = NETWORK, **changes) -> SignedRecord:
-        fields = dict(version=1, issued=self.now, expiry=self.now + DAY, salt=b"salt", value=b"value") | changes
+        fields = dict(version=1, issued=self.now, valid_until=self.now + DAY, salt=b"salt", value=b"value") | changes
         if fields.get("tombstone"):
-            fields |= dict(value=b"", expiry=changes.get("expiry", self.now + NETWORK.max_ttl))
+            fields |= dict(value=b"", valid_until=changes.get("valid_until", self.now + NETWORK.max_ttl))
         owner = changes.pop("owner", self.identity.public_key)
         return SignedRecord(owner=owner, **fields).signed(signer or self.identity, network)
 
     def provider(self, key: bytes, signer: Identity | None = None, **changes) -> Provider:
         signer = signer or self.identity
-        fields = dict(version=1, issued=self.now, expiry=self.now + DAY, key=key, payload=b"here") | changes
+        fields = dict(version=1, issued=self.now, valid_until=self.now + DAY, key=key, payload=b"here") | changes
         if fields.get("tombstone"):
-            fields |= dict(payload=b"", expiry=fields["issued"] + NETWORK.max_ttl)
+            fields |= dict(payload=b"", valid_until=fields["issued"] + NETWORK.max_ttl)
         return Provider(provider=signer.public_key, **fields).signed(signer, NETWORK)
 
     def pair(self, **changes) -> Pair:
         fields = dict(version=self.now * 10**6, issued=self.now, end=self.now + DAY, value=b"value") | changes
-        fields = dict(name=self.identity.id.hex().encode(), expiry=self.now + NETWORK.max_ttl) | fields
+        fields = dict(name=self.identity.id.hex().encode(), valid_until=self.now + NETWORK.max_ttl) | fields
         return Pair(writer=self.identity.public_key, **fields).signed(self.identity, NETWORK)
 
 
@@ -252,7 +252,7 @@ class TestStoring(AgainstDaemons):
 
     async def test_only_an_open_network_has_a_write_rate_and_refuses_permanent_pairs(self, kad_node):
         versions = [Entry(self.signed_record(version=version, salt=b"fast").on_wire()) for version in range(1, 21)]
-        permanent = Entry(self.pair(expiry=records.NEVER).on_wire())
+        permanent = Entry(self.pair(valid_until=records.NEVER).on_wire())
         verdicts = await self.client.store_at(self.node.contact, *versions, permanent)
         assert [code for code, _ in verdicts] == [Verdict.STORED] * 21
 
@@ -272,10 +272,10 @@ class TestStoring(AgainstDaemons):
             (forged, Refusal.BAD_SIGNATURE),
             (self.signed_record(signer=Identity()).on_wire(), Refusal.BAD_SIGNATURE),
             (self.signed_record(network=Network(name="other")).on_wire(), Refusal.BAD_SIGNATURE),
-            (self.signed_record(issued=long_ago, expiry=self.now - 1).on_wire(), Refusal.EXPIRED),
-            (self.signed_record(expiry=self.now + NETWORK.max_ttl + 1).on_wire(), Refusal.BAD_TTL),
-            (self.signed_record(tombstone=True, expiry=self.now + DAY).on_wire(), Refusal.BAD_TTL),
-            (self.signed_record(issued=ahead, expiry=ahead + DAY).on_wire(), Refusal.FROM_THE_FUTURE),
+            (self.signed_record(issued=long_ago, valid_until=self.now - 1).on_wire(), Refusal.EXPIRED),
+            (self.signed_record(valid_until=self.now + NETWORK.max_ttl + 1).on_wire(), Refusal.BAD_TTL),
+            (self.signed_record(tombstone=True, valid_until=self.now + DAY).on_wire(), Refusal.BAD_TTL),
+            (self.signed_record(issued=ahead, valid_until=ahead + DAY).on_wire(), Refusal.FROM_THE_FUTURE),
             (self.provider(bytes(32), payload=bytes(records.MAX_PAYLOAD + 1)).on_wire(), Refusal.TOO_LARGE),
             (self.signed_record(salt=bytes(records.MAX_SALT + 1)).on_wire(), Refusal.MALFORMED),
             (Immutable(b"none left").on_wire(0), Refusal.EXPIRED),
@@ -284,7 +284,7 @@ class TestStoring(AgainstDaemons):
             (wire.WireRecord(DAY, b"\x01\x04\x00value"), Refusal.UNKNOWN_KIND),
             (Typed(16, bytes(32), 0, self.now + DAY, b"key", b"value").on_wire(), Refusal.UNKNOWN_KIND),
             (self.pair(version=ahead * 10**6).on_wire(), Refusal.FROM_THE_FUTURE),
-            (self.pair(end=self.now + DAY + 1, expiry=self.now + DAY).on_wire(), Refusal.BAD_TTL),
+            (self.pair(end=self.now + DAY + 1, valid_until=self.now + DAY).on_wire(), Refusal.BAD_TTL),
             (self.pair(name=bytes(records.MAX_KEY + 1)).on_wire(), Refusal.MALFORMED),
             (wire.WireRecord(DAY, b"\x01\x00\x04value"), Refusal.UNKNOWN_KIND),
             (wire.WireRecord(DAY, b"\x01\x00"), Refusal.MALFORMED),
@@ -316,7 +316,7 @@ class TestStoring(AgainstDaemons):
         assert await self.store(record, remaining=3600) == (Verdict.STORED, 0)
         connection = await Peer.open(self.node.socket, self.identity, NETWORK)
         self.cleanup.push_async_callback(connection.end)
-        segment = wire.Segment(int.from_bytes(record.key[:8], "big"), 64)
+        segment = records.segment_of(record, 64)
         compared = await connection.request(wire.Compare([(segment, records.fingerprint([record], DAY))]))
         assert compared == wire.Compared([wire.Listed([records.listed_mark(record, 3600)])])
         fetched = await connection.request(wire.Fetch(segment, [records.listed_mark(record, DAY)]))
@@ -328,7 +328,7 @@ class TestStoring(AgainstDaemons):
         connection = await Peer.open(self.node.socket, self.identity, NETWORK)
         self.cleanup.push_async_callback(connection.end)
         mark = records.listed_mark(record, DAY)
-        segment = wire.Segment(int.from_bytes(record.key[:8], "big"), 64)
+        segment = records.segment_of(record, 64)
         nothing, it = wire.Fingerprint(), records.fingerprint([record], DAY)
         for fingerprint, difference in ((nothing, wire.Listed([mark])), (it, wire.Same())):
             compared = await connection.request(wire.Compare([(segment, fingerprint)]))
@@ -553,15 +553,15 @@ class TestBothWays(AgainstDaemons):
         assert (await self.client.get_pair(pair.name)).tombstone
 
     async def test_a_blind_write_of_a_pair_learns_of_a_later_version_and_of_a_later_expiry(self):
-        expiry = self.pair().expiry + 60
-        held = self.pair(version=10, expiry=expiry)
+        expiry = self.pair().valid_until + 60
+        held = self.pair(version=10, valid_until=expiry)
         assert acknowledged(await self.client.put(held, expected=9)) == NODES
 
-        same_version = self.pair(name=held.name, version=10, value=b"other", expiry=expiry)
+        same_version = self.pair(name=held.name, version=10, value=b"other", valid_until=expiry)
         assert await self.client.put(same_version, expected=9) == [(Verdict.CONFLICT, 10)] * NODES
         shorter = self.pair(name=held.name, version=20)
         assert await self.client.put(shorter, expected=19) == [(Verdict.OUTLIVED, expiry)] * NODES
-        successor = self.pair(name=held.name, version=21, expiry=expiry)
+        successor = self.pair(name=held.name, version=21, valid_until=expiry)
         assert acknowledged(await self.client.put(successor, expected=20)) == NODES
 
     async def test_a_peer_record_is_kept_under_the_id_of_its_owner(self):

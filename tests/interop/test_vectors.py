@@ -47,8 +47,29 @@ APPLICATIONS_DOCUMENT = DOCUMENT.parents[1] / "apps/protocol.md"
 NOW = 1800000000
 MICROS = NOW * 10**6
 TAGS = 16
-NETWORK = Network(types={TAGS: lambda key, value, now: (records.subkey_of(value), 0, now + 86400)})
+NOTES = 17
+
+
+def check_tag(key: bytes, value: bytes, now: int) -> records.Checked:
+    return records.Checked(records.subkey_of(value), 0, now + 86400)
+
+
+def check_note(key: bytes, value: bytes, now: int) -> records.Checked | None:
+    version = int.from_bytes(value[:8], "big")
+    horizon = int.from_bytes(value[8:16], "big")
+    if len(value) < 16 or horizon <= now:
+        return None
+    return records.Checked(bytes(32), version, horizon, is_deletion=len(value) == 16)
+
+
+def note(version: int, horizon: int, text: bytes) -> Typed:
+    value = version.to_bytes(8, "big") + horizon.to_bytes(8, "big") + text
+    return Typed(NOTES, bytes(32), version, horizon, b"report", value, tombstone=not text, has_horizon=True)
+
+
+NETWORK = Network(types={TAGS: records.RecordType(check_tag), NOTES: records.RecordType(check_note, has_horizons=True)})
 END = NOW + NETWORK.max_ttl
+HORIZON = NOW + 315_576_000
 
 
 def read_vectors(name: str = "vectors", document: Path = DOCUMENT) -> dict[str, bytes]:
@@ -64,6 +85,11 @@ HELLO = Immutable(b"hello")
 BLOG = SignedRecord(ONE.public_key, 7, NOW, END, b"blog", b"post")
 CITY = Pair(ONE.public_key, MICROS, NOW, END, NOW + 3600, b"city", b"Paris")
 DRAFT = Typed(TAGS, records.subkey_of(b"draft"), 0, NOW + 86400, b"report", b"draft")
+LASTING = replace(BLOG, valid_until=HORIZON, has_horizon=True)
+DELETION = replace(LASTING, version=8, value=b"", tombstone=True)
+SWAP = replace(BLOG, version=8, value=b"edit", condition=7)
+MARKER = SignedRecord(ONE.public_key, 8, NOW - 7200, NOW - 3600, b"blog", b"edit").signed(ONE, NETWORK)
+HERE = Provider(TWO.public_key, MICROS, NOW, END, HELLO.key, b"here")
 ZEROS = files.split(bytes(files.MAX_CHUNK + 1), NETWORK)
 RECORDS = {
     "immutable hello": HELLO,
@@ -71,13 +97,49 @@ RECORDS = {
     "signed blog": BLOG.signed(ONE, NETWORK),
     "signed tombstone": SignedRecord(ONE.public_key, 8, NOW, END, b"blog", b"", tombstone=True).signed(ONE, NETWORK),
     "peer record": SignedRecord(ONE.public_key, 3, NOW, END, b"", b"card").signed(ONE, NETWORK),
-    "provider": Provider(TWO.public_key, MICROS, NOW, END, HELLO.key, b"here").signed(TWO, NETWORK),
+    "provider": HERE.signed(TWO, NETWORK),
     "provider withdrawal": Provider(TWO.public_key, MICROS, NOW, END, HELLO.key, b"", tombstone=True).signed(
         TWO, NETWORK
     ),
     "key-value pair": CITY.signed(ONE, NETWORK),
     "key-value tombstone": replace(CITY, version=MICROS + 1, value=b"", tombstone=True).signed(ONE, NETWORK),
     "typed": DRAFT,
+    "signed horizon": LASTING.signed(ONE, NETWORK),
+    "signed tombstone with horizon": DELETION.signed(ONE, NETWORK),
+    "signed condition": SWAP.signed(ONE, NETWORK),
+    "signed with all flags": replace(DELETION, valid_until=END, condition=7).signed(ONE, NETWORK),
+    "provider instance": replace(HERE, instance=b"eu").signed(TWO, NETWORK),
+    "typed horizon": note(1, HORIZON, b"draft"),
+    "typed tombstone": note(2, HORIZON, b""),
+}
+
+
+def provider_with_horizon() -> bytes:
+    unsigned = bytearray(HERE.signed_bytes())
+    unsigned[2] = records.HORIZON
+    return bytes(unsigned) + TWO.private_key.sign(
+        records.derive("record signature", NETWORK.digest + HERE.key + unsigned)
+    )
+
+
+def signed(record: SignedRecord, **changes: object) -> bytes:
+    return replace(record, **changes).signed(ONE, NETWORK).encode()
+
+
+REFUSED = {
+    "bad TTL, horizon too far": signed(LASTING, valid_until=HORIZON + 1),
+    "bad TTL, horizon never": signed(LASTING, issued=records.NEVER, valid_until=records.NEVER),
+    "bad TTL, horizon without its flag": signed(LASTING, has_horizon=False),
+    "bad TTL, tombstone with an early horizon": signed(DELETION, valid_until=END - 1),
+    "malformed, condition not below the version": signed(SWAP, condition=8),
+    "bad signature, condition removed": replace(RECORDS["signed condition"], condition=None).encode(),
+    "expired, marker without remaining": MARKER.encode(),
+    "malformed, provider with horizon": provider_with_horizon(),
+    "malformed, instance of 65 bytes": replace(HERE, instance=bytes(65)).signed(TWO, NETWORK).encode(),
+    "malformed, typed value as tombstone": replace(RECORDS["typed horizon"], tombstone=True).encode(),
+    "malformed, typed tombstone as value": replace(RECORDS["typed tombstone"], tombstone=False).encode(),
+    "bad TTL, typed horizon prolonged": replace(RECORDS["typed horizon"], valid_until=HORIZON + 1).encode(),
+    "bad TTL, type without horizons": replace(DRAFT, has_horizon=True).encode(),
 }
 HELLO_ON_WIRE = HELLO.on_wire(86400)
 BLOG_ON_WIRE = RECORDS["signed blog"].on_wire()
@@ -96,9 +158,12 @@ REQUESTS = {
     "store": Store([Entry(HELLO_ON_WIRE), Entry(BLOG_ON_WIRE, expected=6)]),
     "offer": Offer([Offered(HELLO.key, 86400, [b"\x01" * 32, b"\x02" * 32]), Offered(Immutable(b"world").key, 86400)]),
     "compare": Compare(
-        [(Segment(0, 1), Fingerprint()), (Segment(0x9 << 60, 4), records.fingerprint([HELLO, RECORDS["signed blog"]]))]
+        [(Segment(0, 1), Fingerprint()), (Segment(0x9 << 124, 4), records.fingerprint([HELLO, RECORDS["signed blog"]]))]
     ),
     "fetch": Fetch(ALL_KEYS, [records.mark(HELLO)]),
+    "fetch, long segment": Fetch(records.segment_of(HELLO, 72), [records.mark(HELLO)]),
+    "store, horizon": Store([Entry(RECORDS["signed horizon"].on_wire(NETWORK.max_ttl))]),
+    "store, never expires": Store([Entry(RECORDS["signed tombstone"].on_wire(records.NEVER))]),
     "space": Space(),
     "store, passed on": Store([Entry(HELLO_ON_WIRE)], is_passed_on=True),
     "call": wire.Call(None, "echo/1", b"hello"),
@@ -116,6 +181,7 @@ ANSWERS = {
     "values, digest": Values([Digest(7, records.record_digest(RECORDS["signed blog"]))], contacts=CONTACTS),
     "values, providers": Values([RECORDS["provider"].on_wire()], next=TWO.id),
     "values, partial": Values([DRAFT.on_wire()], coverage=wire.Coverage.PARTIAL),
+    "values, marker": Values([MARKER.on_wire(NETWORK.max_ttl)]),
     "values, none": Values([], contacts=CONTACTS),
     "stored": Stored(
         [
@@ -173,6 +239,7 @@ HASHES = {
     "key of node id 1 and salt blog": BLOG.key,
     "key of the chosen key city": CITY.key,
     "subkey of draft": DRAFT.subkey,
+    "subkey of node id 2 and instance eu": RECORDS["provider instance"].subkey,
     "digest of record, signed blog": records.record_digest(RECORDS["signed blog"]),
     "value of a peer record": PEER_RECORD.encode(),
     "fingerprint of 100 values": records.fingerprint([Immutable(bytes([n])) for n in range(100)]).hash,
@@ -196,6 +263,15 @@ class TestVectors:
         assert record.encode().hex() == vector.hex()
         assert records.parse(vector) == record
         assert records.verify(wire.WireRecord(86400, vector), NETWORK, NOW) == record
+
+    def test_the_invalid_records_match_the_vectors(self) -> None:
+        assert read_vectors("refused-vectors") == REFUSED
+
+    @pytest.mark.parametrize("name", REFUSED)
+    def test_an_invalid_record_is_refused_for_the_reason_in_its_name(self, name: str) -> None:
+        with pytest.raises(Refused) as refused:
+            records.verify(wire.WireRecord(0, REFUSED[name]), NETWORK, NOW)
+        assert refused.value.reason == Refusal[name.split(",")[0].upper().replace(" ", "_")]
 
     @pytest.mark.parametrize("name", REQUESTS)
     def test_requests_encode_and_decode_as_in_the_vectors(self, name):
@@ -288,7 +364,7 @@ class TestVerification:
         assert refused.value.reason == reason
 
     def signed_record(self, **changes) -> wire.WireRecord:
-        fields = dict(owner=ONE.public_key, version=1, issued=NOW, expiry=END, salt=b"s", value=b"v") | changes
+        fields = dict(owner=ONE.public_key, version=1, issued=NOW, valid_until=END, salt=b"s", value=b"v") | changes
         return SignedRecord(**fields).signed(ONE, NETWORK).on_wire()
 
     def test_any_changed_byte_of_a_signed_record_is_refused(self):
@@ -299,6 +375,10 @@ class TestVerification:
             "provider",
             "provider withdrawal",
             "key-value pair",
+            "signed horizon",
+            "signed condition",
+            "signed with all flags",
+            "provider instance",
         ):
             good = RECORDS[name].encode()
             for at in range(len(good)):
@@ -325,10 +405,10 @@ class TestVerification:
     def test_invalid_times_and_ttls_are_refused(self):
         self.assert_refused(Refusal.EXPIRED, BLOG_ON_WIRE, now=END)
         ahead = NOW + records.MAX_CLOCK_AHEAD
-        records.verify(self.signed_record(issued=ahead, expiry=ahead + 1), NETWORK, NOW)
-        self.assert_refused(Refusal.FROM_THE_FUTURE, self.signed_record(issued=ahead + 1, expiry=ahead + 2))
-        self.assert_refused(Refusal.BAD_TTL, self.signed_record(expiry=END + 1))
-        self.assert_refused(Refusal.BAD_TTL, self.signed_record(expiry=END - 1, tombstone=True, value=b""))
+        records.verify(self.signed_record(issued=ahead, valid_until=ahead + 1), NETWORK, NOW)
+        self.assert_refused(Refusal.FROM_THE_FUTURE, self.signed_record(issued=ahead + 1, valid_until=ahead + 2))
+        self.assert_refused(Refusal.BAD_TTL, self.signed_record(valid_until=END + 1))
+        self.assert_refused(Refusal.BAD_TTL, self.signed_record(valid_until=END - 1, tombstone=True, value=b""))
         self.assert_refused(Refusal.EXPIRED, HELLO.on_wire(0))
         self.assert_refused(Refusal.BAD_TTL, HELLO.on_wire(NETWORK.max_ttl + 1))
 
@@ -339,12 +419,12 @@ class TestVerification:
         too_great = MICROS + (records.MAX_CLOCK_AHEAD + 1) * 10**6
         records.verify(pair(version=too_great - 1), NETWORK, NOW)
         self.assert_refused(Refusal.FROM_THE_FUTURE, pair(version=too_great))
-        records.verify(pair(expiry=CITY.end), NETWORK, NOW)
-        self.assert_refused(Refusal.BAD_TTL, pair(expiry=CITY.end - 1))
-        records.verify(pair(end=records.NEVER, expiry=records.NEVER), NETWORK, NOW)
+        records.verify(pair(valid_until=CITY.end), NETWORK, NOW)
+        self.assert_refused(Refusal.BAD_TTL, pair(valid_until=CITY.end - 1))
+        records.verify(pair(end=records.NEVER, valid_until=records.NEVER), NETWORK, NOW)
         self.assert_refused(Refusal.BAD_TTL, pair(end=records.NEVER))
-        records.verify(pair(expiry=END + records.MAX_CLOCK_AHEAD), NETWORK, NOW)
-        self.assert_refused(Refusal.BAD_TTL, pair(expiry=END + records.MAX_CLOCK_AHEAD + 1))
+        records.verify(pair(valid_until=END + records.MAX_CLOCK_AHEAD), NETWORK, NOW)
+        self.assert_refused(Refusal.BAD_TTL, pair(valid_until=END + records.MAX_CLOCK_AHEAD + 1))
         self.assert_refused(Refusal.BAD_TTL, pair(end=END + 1))
         self.assert_refused(Refusal.MALFORMED, pair(name=b""))
 
@@ -352,7 +432,34 @@ class TestVerification:
         self.assert_refused(Refusal.UNKNOWN_KIND, DRAFT.on_wire(), Network())
         self.assert_refused(Refusal.MALFORMED, replace(DRAFT, version=1).on_wire())
         self.assert_refused(Refusal.MALFORMED, replace(DRAFT, subkey=bytes(32)).on_wire())
-        self.assert_refused(Refusal.BAD_TTL, replace(DRAFT, expiry=END).on_wire())
+        self.assert_refused(Refusal.BAD_TTL, replace(DRAFT, valid_until=END).on_wire())
+
+    def test_a_marker_verifies_and_has_no_value_for_readers(self) -> None:
+        for marker in (MARKER, note(1, NOW - 3600, b"draft")):
+            assert records.verify(marker.on_wire(1), NETWORK, NOW) == marker
+            assert not marker.is_live(NOW)
+            self.assert_refused(Refusal.EXPIRED, marker.on_wire())
+
+    def test_only_a_horizon_lets_a_replica_expire_before_its_record(self) -> None:
+        assert records.replica_expiry(LASTING, 60, NETWORK, NOW) == NOW + 60
+        assert records.replica_expiry(LASTING, 0, NETWORK, NOW) == HORIZON
+        assert records.replica_expiry(BLOG, 60, NETWORK, NOW) == END
+
+    def test_a_marker_is_limited_unless_it_can_hide_a_horizon(self) -> None:
+        for record in (HERE, CITY, DRAFT):
+            limit = record.valid_until + NETWORK.max_ttl + 1200
+            assert records.replica_expiry(record, records.NEVER, NETWORK, NOW) == limit
+        for record in (BLOG, RECORDS["typed horizon"]):
+            assert records.replica_expiry(record, records.NEVER, NETWORK, NOW) == records.NEVER
+
+    def test_a_condition_is_broken_by_the_versions_between_it_and_its_swap(self) -> None:
+        swap = replace(SWAP, version=10)
+        broken = [version for version in range(12) if records.breaks_condition(replace(BLOG, version=version), swap)]
+        assert broken == [8, 9]
+
+        creation = replace(swap, condition=0)
+        assert records.breaks_condition(BLOG, creation)
+        assert not records.breaks_condition(MARKER, creation)
 
     def test_invalid_layouts_are_refused(self):
         self.assert_refused(Refusal.MALFORMED, wire.WireRecord(1, b"\x01\x00"))

@@ -8,25 +8,29 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
-from typing import ClassVar
+from typing import ClassVar, NamedTuple
 
 from blake3 import blake3
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from .wire import APPLICATION_TYPES, HASH, MARK, Fingerprint, RecordKind, WireRecord
+from .wire import APPLICATION_TYPES, HASH, MARK, MAX_PREFIX_BITS, Fingerprint, RecordKind, Segment, WireRecord
 
 RECORD_VERSION = 1
 TOMBSTONE = 0x01
-KEPT = 2
+HORIZON = 0x02
+CONDITIONAL = 0x04
+CONDITION_BYTES = 8
 MAX_VALUE = 262144
 MAX_SIGNED_VALUE = 65536
 MAX_PAYLOAD = 1024
 MAX_TYPED_VALUE = 131072
 MAX_SALT = 64
+MAX_INSTANCE = 64
 MAX_KEY = 1024
 MAX_OVERHEAD = 188
 MAX_CLOCK_AHEAD = 600
+MAX_HORIZON = 315_576_000
 NEVER = 2**64 - 1
 
 # An immutable value with at most this many seconds left is listed as expiring.
@@ -53,9 +57,22 @@ def subkey_of(data: bytes) -> bytes:
     return blake3(data, derive_key_context="nautilus-kad 2026-12 subkey").digest()
 
 
-# The check of a record type. From the key, the value and the time, it returns the subkey, the version and the expiry,
-# or None for an invalid record.
-Check = Callable[[bytes, bytes, int], tuple[bytes, int, int] | None]
+class Checked(NamedTuple):
+    """What the check of a record type returns for a valid record."""
+
+    subkey: bytes
+    version: int
+    valid_until: int
+    is_deletion: bool = False
+
+
+@dataclass(frozen=True)
+class RecordType:
+    """The rules that an application defines for a kind of record."""
+
+    check: Callable[[bytes, bytes, int], Checked | None]
+    """Takes the key, the value and the time. Returns None for an invalid record."""
+    has_horizons: bool = False
 
 
 @dataclass(frozen=True)
@@ -67,7 +84,7 @@ class Network:
     max_ttl: int = 604800
     max_value: int = MAX_VALUE
     replication_factor: int | None = None
-    types: dict[int, Check] = field(default_factory=dict, compare=False)
+    types: dict[int, RecordType] = field(default_factory=dict, compare=False)
     """The record types of the application that this node knows, by their numbers."""
 
     @property
@@ -175,7 +192,40 @@ class Immutable:
         return WireRecord(remaining, self.encode())
 
 
-class Signed:
+class Dated:
+    """A record whose bytes say until when it is valid: any kind but an immutable value."""
+
+    def on_wire(self, remaining: int = 0) -> WireRecord:
+        return WireRecord(remaining, self.encode())
+
+    def is_live(self, now: int) -> bool:
+        """Whether readers get its value. A tombstone or a marker only hides older versions."""
+        return not self.tombstone and now < getattr(self, "end", self.valid_until)
+
+    @property
+    def flags(self) -> int:
+        return TOMBSTONE * self.tombstone | HORIZON * self.has_horizon | CONDITIONAL * (self.condition is not None)
+
+    @property
+    def version_rank(self) -> tuple:
+        """The order of versions, in which a record is equal to its republications."""
+        return (self.version, self.tombstone, self.content, self.signer)
+
+    @property
+    def rank(self) -> tuple:
+        """Among records of one slot, the greater rank wins."""
+        return (*self.version_rank, self.valid_until, getattr(self, "end", 0), self.has_horizon)
+
+    @property
+    def has_horizon(self) -> bool:
+        return False
+
+    @property
+    def condition(self) -> int | None:
+        return None
+
+
+class Signed(Dated):
     """The common fields of signed records, provider records and key-value pairs: dates, an owner and a signature."""
 
     def signed_bytes(self) -> bytes:
@@ -184,25 +234,15 @@ class Signed:
     def encode(self) -> bytes:
         return self.signed_bytes() + self.signature
 
-    def on_wire(self) -> WireRecord:
-        return WireRecord(0, self.encode())
-
     def signature_hash(self, network: Network) -> bytes:
         return derive("record signature", network.digest + self.key + self.signed_bytes())
 
     def signed(self, identity: Identity, network: Network):
         return replace(self, signature=identity.private_key.sign(self.signature_hash(network)))
 
-    @property
-    def rank(self) -> tuple:
-        """Among records of one slot, the greater rank wins."""
-        return (self.version, self.tombstone, self.content, self.signer, self.expiry, getattr(self, "end", 0))
-
     def header(self) -> bytes:
-        flags = TOMBSTONE if self.tombstone else 0
-        return (
-            bytes([RECORD_VERSION, self.KIND, flags]) + self.signer + _numbers(self.version, self.issued, self.expiry)
-        )
+        numbers = _numbers(self.version, self.issued, self.valid_until)
+        return bytes([RECORD_VERSION, self.KIND, self.flags]) + self.signer + numbers
 
 
 @dataclass(frozen=True)
@@ -211,13 +251,14 @@ class SignedRecord(Signed):
     owner: bytes
     version: int
     issued: int
-    expiry: int
+    valid_until: int
     salt: bytes
     value: bytes
     tombstone: bool = False
     signature: bytes = bytes(SIGNATURE_BYTES)
-    ends_at: int | None = None
-    """The end of the value of a record that is kept for good; its `expiry` is NEVER."""
+    has_horizon: bool = False
+    condition: int | None = None
+    """The version that a compare-and-swap expects."""
 
     @property
     def signer(self) -> bytes:
@@ -231,17 +272,9 @@ class SignedRecord(Signed):
     def key(self) -> bytes:
         return signed_key(self.owner, self.salt)
 
-    @property
-    def end(self) -> int:
-        return self.expiry if self.ends_at is None else self.ends_at
-
-    def header(self) -> bytes:
-        if self.ends_at is None:
-            return super().header()
-        return bytes([RECORD_VERSION, self.KIND, KEPT]) + self.signer + _numbers(self.version, self.issued, self.end)
-
     def signed_bytes(self) -> bytes:
-        return self.header() + bytes([len(self.salt)]) + self.salt + self.value
+        condition = b"" if self.condition is None else _numbers(self.condition)
+        return self.header() + bytes([len(self.salt)]) + self.salt + self.value + condition
 
 
 @dataclass(frozen=True)
@@ -250,15 +283,16 @@ class Provider(Signed):
     provider: bytes
     version: int
     issued: int
-    expiry: int
+    valid_until: int
     key: bytes
     payload: bytes
     tombstone: bool = False
     signature: bytes = bytes(SIGNATURE_BYTES)
+    instance: bytes = b""
 
     @property
     def subkey(self) -> bytes:
-        return node_id(self.provider)
+        return signed_key(self.provider, self.instance)
 
     @property
     def signer(self) -> bytes:
@@ -269,7 +303,8 @@ class Provider(Signed):
         return self.payload
 
     def signed_bytes(self) -> bytes:
-        return self.header() + bytes([len(self.key)]) + self.key + self.payload
+        name = self.key + self.instance
+        return self.header() + bytes([len(name)]) + name + self.payload
 
 
 @dataclass(frozen=True)
@@ -280,7 +315,7 @@ class Pair(Signed):
     writer: bytes
     version: int
     issued: int
-    expiry: int
+    valid_until: int
     end: int
     name: bytes
     value: bytes
@@ -304,30 +339,33 @@ class Pair(Signed):
 
 
 @dataclass(frozen=True)
-class Typed:
+class Typed(Dated):
     """A record of an application's type, whose number is its kind."""
 
     KIND: int
     subkey: bytes
     version: int
-    expiry: int
+    valid_until: int
     name: bytes
     value: bytes
+    tombstone: bool = False
+    has_horizon: bool = False
 
     @property
     def key(self) -> bytes:
         return chosen_key(self.name)
 
     @property
-    def rank(self) -> tuple:
-        return (self.version, self.value, self.expiry)
+    def signer(self) -> bytes:
+        return b""
+
+    @property
+    def content(self) -> bytes:
+        return self.value
 
     def encode(self) -> bytes:
-        header = bytes([RECORD_VERSION, self.KIND, 0]) + self.subkey + _numbers(self.version, self.expiry)
+        header = bytes([RECORD_VERSION, self.KIND, self.flags]) + self.subkey + _numbers(self.version, self.valid_until)
         return header + len(self.name).to_bytes(2, "big") + self.name + self.value
-
-    def on_wire(self) -> WireRecord:
-        return WireRecord(0, self.encode())
 
 
 Record = Immutable | SignedRecord | Provider | Pair | Typed
@@ -351,6 +389,21 @@ def record_digest(record: Record) -> bytes:
 
 def mark(record: Record) -> bytes:
     return record_digest(record)[:MARK]
+
+
+def segment_of(record: Record, length: int, replicas: int = 0) -> Segment:
+    """The segment with the first `length` bits of the record's position (section 7)."""
+    unused = MAX_PREFIX_BITS - length
+    bits = int.from_bytes(record.key[:8] + mark(record)[:8], "big")
+    return Segment(bits >> unused << unused, length, replicas)
+
+
+def breaks_condition(rival: SignedRecord, swap: SignedRecord) -> bool:
+    """Whether `rival` is a version that the condition of `swap` rules out (section 8)."""
+    if swap.condition is None or rival.version_rank >= swap.version_rank:
+        return False
+    had_ended = swap.condition == 0 and rival.valid_until <= swap.issued
+    return rival.version > swap.condition and not had_ended
 
 
 def listed_mark(record: Record, remaining: int) -> bytes:
@@ -427,49 +480,85 @@ def _name_and_value(body: bytes, length_at: int, length_bytes: int, lengths: ran
 
 def _parse_signed_record(data: bytes) -> SignedRecord:
     salt, value = _name_and_value(data[:-SIGNATURE_BYTES], 59, 1, range(MAX_SALT + 1))
-    version, issued, expiry = (_big_endian(data, at) for at in (35, 43, 51))
-    record = SignedRecord(data[3:35], version, issued, expiry, salt, value, signature=data[-SIGNATURE_BYTES:])
-    if data[2] == KEPT and expiry != NEVER:
-        return replace(record, expiry=NEVER, ends_at=expiry)
-    return replace(record, tombstone=_tombstone(data[2], value))
+    flags = _flags(data, TOMBSTONE | HORIZON | CONDITIONAL)
+    version, issued, valid_until = (_big_endian(data, at) for at in (35, 43, 51))
+
+    condition = None
+    if flags & CONDITIONAL:
+        condition = int.from_bytes(value[-CONDITION_BYTES:], "big")
+        if len(value) < CONDITION_BYTES or condition >= version:
+            raise Refused(Refusal.MALFORMED)
+        value = value[:-CONDITION_BYTES]
+
+    record = SignedRecord(data[3:35], version, issued, valid_until, salt, value, _tombstone(flags, value))
+    return replace(record, signature=data[-SIGNATURE_BYTES:], has_horizon=bool(flags & HORIZON), condition=condition)
 
 
 def _parse_provider(data: bytes) -> Provider:
-    key, payload = _name_and_value(data[:-SIGNATURE_BYTES], 59, 1, range(HASH, HASH + 1))
+    name, payload = _name_and_value(data[:-SIGNATURE_BYTES], 59, 1, range(HASH, HASH + MAX_INSTANCE + 1))
+    tombstone = _tombstone(_flags(data, TOMBSTONE), payload)
     numbers = (_big_endian(data, at) for at in (35, 43, 51))
-    return Provider(data[3:35], *numbers, key, payload, _tombstone(data[2], payload), data[-SIGNATURE_BYTES:])
+    return Provider(data[3:35], *numbers, name[:HASH], payload, tombstone, data[-SIGNATURE_BYTES:], name[HASH:])
 
 
 def _parse_pair(data: bytes) -> Pair:
     name, value = _name_and_value(data[:-SIGNATURE_BYTES], 67, 2, range(1, MAX_KEY + 1))
+    tombstone = _tombstone(_flags(data, TOMBSTONE), value)
     numbers = (_big_endian(data, at) for at in (35, 43, 51, 59))
-    return Pair(data[3:35], *numbers, name, value, _tombstone(data[2], value), data[-SIGNATURE_BYTES:])
+    return Pair(data[3:35], *numbers, name, value, tombstone, data[-SIGNATURE_BYTES:])
 
 
 def _parse_typed(data: bytes) -> Typed:
     name, value = _name_and_value(data, 51, 2, range(1, MAX_KEY + 1))
-    if data[2]:
+    flags = _flags(data, TOMBSTONE | HORIZON)
+    numbers = (_big_endian(data, at) for at in (35, 43))
+    return Typed(data[1], data[3:35], *numbers, name, value, bool(flags & TOMBSTONE), bool(flags & HORIZON))
+
+
+def _flags(data: bytes, allowed: int) -> int:
+    if data[2] & ~allowed:
         raise Refused(Refusal.MALFORMED)
-    return Typed(data[1], data[3:35], _big_endian(data, 35), _big_endian(data, 43), name, value)
+    return data[2]
 
 
 def _tombstone(flags: int, content: bytes) -> bool:
-    if flags & ~TOMBSTONE or (flags & TOMBSTONE and content):
+    if flags & TOMBSTONE and content:
         raise Refused(Refusal.MALFORMED)
     return bool(flags & TOMBSTONE)
 
 
+def replica_expiry(record: Dated, remaining: int, network: Network, now: int) -> int:
+    """The time at which the sender of a record drops its replica, or wants it dropped (section 8)."""
+    if remaining == 0:
+        return record.valid_until
+    expiry = min(now + remaining, NEVER)
+    if not record.has_horizon:
+        expiry = max(expiry, record.valid_until)
+
+    record_type = network.types.get(record.KIND)
+    if isinstance(record, SignedRecord) or (record_type and record_type.has_horizons):
+        return expiry
+    return min(expiry, record.valid_until + network.max_ttl + 2 * MAX_CLOCK_AHEAD)
+
+
 def verify(received: WireRecord, network: Network, now: int) -> Record:
-    """Parses and verifies a record. Raises Refused with the first reason that applies, in the order of section 8."""
+    """Parses and verifies a record. Raises Refused with the first reason that applies, in the order of section 8.
+
+    The result may be a marker: see `is_live`.
+    """
     record = parse(received.bytes)
-    if len(received.bytes) > network.max_value + MAX_OVERHEAD:
+    exempt = CONDITION_BYTES if isinstance(record, Dated) and record.condition is not None else 0
+    if len(received.bytes) - exempt > network.max_value + MAX_OVERHEAD:
         raise Refused(Refusal.TOO_LARGE)
     if isinstance(record, Immutable):
         _verify_immutable(record, received.remaining, network)
-    elif isinstance(record, Typed):
-        _verify_typed(record, network, now)
+        return record
+
+    expiry = replica_expiry(record, received.remaining, network, now)
+    if isinstance(record, Typed):
+        _verify_typed(record, expiry, network, now)
     else:
-        _verify_signed(record, network, now)
+        _verify_signed(record, expiry, network, now)
     return record
 
 
@@ -482,49 +571,59 @@ def _verify_immutable(record: Immutable, remaining: int, network: Network) -> No
         raise Refused(Refusal.BAD_TTL)
 
 
-def _verify_typed(record: Typed, network: Network, now: int) -> None:
-    if not (check := network.types.get(record.KIND)):
+def _verify_typed(record: Typed, expiry: int, network: Network, now: int) -> None:
+    if not (record_type := network.types.get(record.KIND)):
         raise Refused(Refusal.UNKNOWN_KIND)
     if len(record.value) > min(network.max_value, MAX_TYPED_VALUE):
         raise Refused(Refusal.TOO_LARGE)
-    if record.expiry <= now:
+    if expiry <= now:
         raise Refused(Refusal.EXPIRED)
-    if record.expiry > now + MAX_CLOCK_AHEAD + network.max_ttl:
+    if record.has_horizon and not record_type.has_horizons:
         raise Refused(Refusal.BAD_TTL)
-    if not (checked := check(record.name, record.value, now)):
+    if not record.has_horizon and record.valid_until > now + MAX_CLOCK_AHEAD + network.max_ttl:
+        raise Refused(Refusal.BAD_TTL)
+
+    # A marker is checked in the last second in which it was valid.
+    time = min(now, max(record.valid_until - 1, 0))
+    if not (checked := record_type.check(record.name, record.value, time)):
         raise Refused(Refusal.INVALID)
-    if checked[:2] != (record.subkey, record.version):
+    if (checked.subkey, checked.version, checked.is_deletion) != (record.subkey, record.version, record.tombstone):
         raise Refused(Refusal.MALFORMED)
-    if record.expiry > checked[2]:
-        if not (ahead := check(record.name, record.value, now + MAX_CLOCK_AHEAD)):
+    if record.valid_until > checked.valid_until:
+        if not (ahead := record_type.check(record.name, record.value, time + MAX_CLOCK_AHEAD)):
             raise Refused(Refusal.INVALID)
-        if record.expiry > ahead[2]:
+        if record.valid_until > ahead.valid_until:
             raise Refused(Refusal.BAD_TTL)
 
 
-def _verify_signed(record: SignedRecord | Provider | Pair, network: Network, now: int) -> None:
+def _verify_signed(record: SignedRecord | Provider | Pair, expiry: int, network: Network, now: int) -> None:
     is_pair = isinstance(record, Pair)
     limit = min(network.max_value, MAX_PAYLOAD if isinstance(record, Provider) else MAX_SIGNED_VALUE)
     if len(record.content) > limit:
         raise Refused(Refusal.TOO_LARGE)
-    if record.expiry <= now:
+    if expiry <= now:
         raise Refused(Refusal.EXPIRED)
-    end = record.expiry if isinstance(record, Provider) else record.end
-    version_date = record.version // 10**6 if is_pair and record.expiry != NEVER else 0
+
+    end = record.end if is_pair else record.valid_until
+    version_date = record.version // 10**6 if is_pair and record.valid_until != NEVER else 0
     is_permanent = end == NEVER and not isinstance(record, Provider)
     if not is_permanent and max(record.issued, version_date) > now + MAX_CLOCK_AHEAD:
         raise Refused(Refusal.FROM_THE_FUTURE)
+
     longest = record.issued + network.max_ttl
     if is_pair:
         is_valid = (
-            record.end <= record.expiry
-            and (record.end <= longest or record.end == NEVER)
-            and (record.expiry <= now + MAX_CLOCK_AHEAD + network.max_ttl or record.expiry == NEVER)
+            end <= record.valid_until
+            and (end <= longest or end == NEVER)
+            and (record.valid_until <= now + MAX_CLOCK_AHEAD + network.max_ttl or record.valid_until == NEVER)
         )
-    elif isinstance(record, SignedRecord) and end == NEVER:
+    elif record.has_horizon:
+        earliest = longest if record.tombstone else record.issued
+        is_valid = end != NEVER and earliest <= end <= record.issued + MAX_HORIZON
+    elif is_permanent:
         is_valid = True
     elif record.tombstone:
-        is_valid = record.expiry == longest
+        is_valid = end == longest
     else:
         is_valid = record.issued <= end <= longest
     if not is_valid:

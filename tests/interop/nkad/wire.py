@@ -33,7 +33,7 @@ MAX_RECORD_BYTES = 262147
 MAX_COMPARED = 64
 MAX_LISTED = 512
 MAX_MARKS = 2048
-MAX_PREFIX_BITS = 64
+MAX_PREFIX_BITS = 128
 APPLICATION_TYPES = range(16, 240)
 REPLICA_CLASSES = {0, 1, 2, 3, *APPLICATION_TYPES}
 PARTS = 16
@@ -75,13 +75,13 @@ class Writer:
         self.bytes.append(value)
 
     def number(self, value: int) -> None:
-        """A u16, u32 or u64: their shortest forms are the same."""
-        if value < 0 or value >= 1 << 64:
-            raise ValueError(f"{value} does not fit into a u64")
+        """A u16, u32, u64 or u128: their shortest forms are the same."""
+        if value < 0 or value >= 1 << 128:
+            raise ValueError(f"{value} does not fit into a u128")
         if value <= 250:
             self.bytes.append(value)
             return
-        for marker, size in ((251, 2), (252, 4), (253, 8)):
+        for marker, size in ((251, 2), (252, 4), (253, 8), (254, 16)):
             if value < 1 << (8 * size):
                 self.bytes.append(marker)
                 self.bytes += value.to_bytes(size, "little")
@@ -108,7 +108,7 @@ class Writer:
 class Reader:
     """Reads values from a frame; raises Malformed if they are missing or invalid."""
 
-    MARKERS = {251: 2, 252: 4, 253: 8}
+    MARKERS = {251: 2, 252: 4, 253: 8, 254: 16}
 
     def __init__(self, data: bytes) -> None:
         self.data = data
@@ -131,7 +131,7 @@ class Reader:
         return self.fixed(1)[0]
 
     def number(self, size: int) -> int:
-        """An integer whose type has `size` bytes (2, 4 or 8)."""
+        """An integer whose type has `size` bytes (2, 4, 8 or 16)."""
         marker = self.u8()
         if marker <= 250:
             return marker
@@ -264,7 +264,7 @@ def read_contacts(source: Reader, maximum: int = MAX_CONTACTS) -> list[Contact]:
 
 @dataclass(frozen=True)
 class WireRecord:
-    """A record as messages carry it: its bytes, and the seconds that an immutable one has left (otherwise 0)."""
+    """A record as messages carry it: the seconds until its replica expires (section 6), and its bytes."""
 
     remaining: int
     bytes: bytes
@@ -285,8 +285,8 @@ def check_record_bytes(records: list[WireRecord]) -> None:
 
 @dataclass(frozen=True)
 class Segment:
-    """The records with this class of replicas (section 8) whose keys begin with the first `length` bits of `bits`;
-    the other bits of `bits` are 0."""
+    """The records with this class of replicas (section 8) whose positions begin with the first `length` of the 128
+    `bits`; the other bits are 0."""
 
     bits: int
     length: int
@@ -299,7 +299,7 @@ class Segment:
 
     @staticmethod
     def read(source: Reader) -> Segment:
-        number, length, replicas = source.u64(), source.u8(), source.u8()
+        number, length, replicas = source.number(16), source.u8(), source.u8()
         if length > MAX_PREFIX_BITS or number >> length:
             raise Malformed(f"{number} has more than {length} bits")
         if replicas not in REPLICA_CLASSES:
