@@ -7,7 +7,7 @@
 //! | file | content |
 //! |---|---|
 //! | this file | HTTP: origins, the token, and the address of a client |
-//! | `holder.rs` | the answer to each frame |
+//! | `holder.rs` | the answer to each frame, and to `POST /dht/keep/{key}` |
 //! | `lists.rs` | reads that take several pages |
 //! | `watches.rs` | the watches that all clients share |
 //! | `limits.rs`, `budget.rs` | each subnet's quota of requests, and of written bytes |
@@ -23,7 +23,6 @@ mod watches;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::{
@@ -33,21 +32,23 @@ use axum::http::header::{
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{Next, map_response};
 use axum::response::{IntoResponse, Response};
-use axum::routing::post;
+use axum::routing::{MethodRouter, post};
+use axum::{Json, Router};
 use bytes::Bytes;
+use kad_core::Key;
 use kad_core::limits::Source;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 pub(super) use self::holder::Holder;
 use self::limits::Permit;
 use super::Api;
 use super::access::bearer;
-use super::extract::{Query, header};
+use super::extract::{Path, Query, header};
 use super::server::Connection;
 use super::types::{Code, Problem};
-use crate::Node;
 use crate::unstable::{TaskGuard, gateway};
+use crate::{Node, UnixTime};
 
 /// The time in which a client has to read a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,6 +69,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct DhtGateway {
     origins: Vec<String>,
     pub(super) write_budget: u64,
+    keep_limit: u32,
     proxy: Option<IpAddr>,
     /// Hashes are compared in constant time.
     token: Option<blake3::Hash>,
@@ -80,6 +82,7 @@ impl DhtGateway {
         Self {
             origins: origins.into_iter().map(Into::into).collect(),
             write_budget: 0,
+            keep_limit: 0,
             proxy: None,
             token: None,
         }
@@ -89,6 +92,13 @@ impl DhtGateway {
     /// most. Default 0: the gateway is read-only.
     pub const fn write_budget(mut self, bytes: u64) -> Self {
         self.write_budget = bytes;
+        self
+    }
+
+    /// Lets pages ask this node to [keep](crate::operations::SignedRecords::keep) signed records alive, up to
+    /// this many for all pages, of which one subnet gets 38 % at most. Default 0: pages cannot ask.
+    pub const fn keep_limit(mut self, records: u32) -> Self {
+        self.keep_limit = records;
         self
     }
 
@@ -169,6 +179,19 @@ impl DhtGateway {
 struct Parameters {
     /// The id of the client's network, which QUIC would check by ALPN.
     network: Option<String>,
+    /// Whether the client understands markers, whose own dates have passed.
+    #[serde(default)]
+    markers: bool,
+}
+
+/// The response to `POST /dht/keep/{key}`.
+#[derive(Serialize)]
+struct KeptForPage {
+    key: String,
+    /// In decimal digits, as a number in JavaScript has only 53 bits.
+    version: String,
+    /// Seconds since 1970; `None` for a permanent record.
+    until: Option<u64>,
 }
 
 /// The bytes of a response. They keep the request's permit until the socket has taken them, so
@@ -186,8 +209,45 @@ impl AsRef<[u8]> for UnsentFrame {
 }
 
 pub(super) fn routes() -> Router<Api> {
-    let methods = post(respond).options(preflight);
-    Router::new().route("/dht", methods.route_layer(map_response(add_headers)))
+    let for_pages = |methods: MethodRouter<Api>| {
+        methods
+            .options(preflight)
+            .route_layer(map_response(add_headers))
+    };
+    Router::new()
+        .route("/dht", for_pages(post(respond)))
+        .route("/dht/keep/{key}", for_pages(post(keep)))
+}
+
+/// Checks that a client may use the gateway. Returns the gateway's settings and the client's address.
+fn admit<'a>(
+    api: &'a Api,
+    parameters: &Parameters,
+    connection: &Connection,
+    headers: &HeaderMap,
+) -> Result<(&'a DhtGateway, SocketAddr), Problem> {
+    let Some(access) = &api.shared.options.dht_gateway else {
+        return Err(
+            Problem::new(Code::UnknownRoute, "this gateway does not serve the DHT")
+                .with_hint("start the gateway with --gateway-dht ORIGIN"),
+        );
+    };
+    access.check_origin(headers)?;
+    access.check_token(headers, &api.node)?;
+
+    let client = access.client(connection, headers)?;
+    if gateway::is_banned(&api.node, client) {
+        return Err(Problem::new(Code::Forbidden, "this address is banned"));
+    }
+
+    let network = api.node.diagnostics().network().to_string();
+    let sent = parameters.network.as_ref();
+    if sent.is_some_and(|sent| *sent != network) {
+        let detail = format!("the gateway belongs to another network, with the id {network}");
+        return Err(Problem::invalid(detail)
+            .with_hint("give the client the name and the parameters of the gateway's network"));
+    }
+    Ok((access, client))
 }
 
 async fn respond(
@@ -197,28 +257,9 @@ async fn respond(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Bytes, Problem> {
-    let Some(access) = &api.shared.options.dht_gateway else {
-        return Err(
-            Problem::new(Code::UnknownRoute, "this gateway does not serve the DHT")
-                .with_hint("start the gateway with --gateway-dht ORIGIN"),
-        );
-    };
-    access.check_origin(&headers)?;
-    access.check_token(&headers, &api.node)?;
-
-    let client = access.client(&connection, &headers)?;
-    if gateway::is_banned(&api.node, client) {
-        return Err(Problem::new(Code::Forbidden, "this address is banned"));
-    }
-
-    let network = api.node.diagnostics().network().to_string();
-    if parameters.network.is_some_and(|sent| sent != network) {
-        let detail = format!("the gateway belongs to another network, with the id {network}");
-        return Err(Problem::invalid(detail)
-            .with_hint("give the client the name and the parameters of the gateway's network"));
-    }
-
-    let (frame, permit) = api.shared.holder.answer(client, body).await?;
+    let (_, client) = admit(&api, &parameters, &connection, &headers)?;
+    let holder = &api.shared.holder;
+    let (frame, permit) = holder.answer(client, body, parameters.markers).await?;
     let timeout = TaskGuard::spawn(async move {
         sleep(RESPONSE_TIMEOUT).await;
         connection.close();
@@ -227,6 +268,23 @@ async fn respond(
         frame,
         _permit: permit,
         _timeout: timeout,
+    }))
+}
+
+async fn keep(
+    State(api): State<Api>,
+    Path(key): Path<Key>,
+    Query(parameters): Query<Parameters>,
+    connection: Connection,
+    headers: HeaderMap,
+) -> Result<Json<KeptForPage>, Problem> {
+    let (access, client) = admit(&api, &parameters, &connection, &headers)?;
+    let holder = &api.shared.holder;
+    let kept = holder.keep(client, key, access.keep_limit).await?;
+    Ok(Json(KeptForPage {
+        key: key.to_string(),
+        version: kept.entry.version.to_string(),
+        until: (kept.until != UnixTime::NEVER).then(|| kept.until.as_secs()),
     }))
 }
 

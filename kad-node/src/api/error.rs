@@ -201,6 +201,12 @@ impl From<NodeError> for Problem {
             }
             NodeError::TooManyBans(_) | NodeError::NoSecret => problem(Code::Conflict),
             NodeError::TtlTooShort { .. } => problem(Code::NetworkLimit),
+            NodeError::Record(RecordError::BadHorizon) => problem(Code::InvalidRequest)
+                .with_hint("give either --ttl, or a --horizon such as 90d or 1y"),
+            NodeError::Record(RecordError::InstanceTooLong) => problem(Code::InvalidRequest),
+            NodeError::NothingToKeep => problem(Code::NotFound),
+            NodeError::IncompleteList => problem(Code::QuorumNotMet)
+                .with_hint("try again, or spread the entries over several keys"),
             NodeError::Denied(_) | NodeError::Record(RecordError::Denied) => problem(Code::Denied),
             NodeError::Record(_) => problem(Code::InvalidRecord),
             NodeError::QuorumNotMet {

@@ -128,6 +128,7 @@ pub(crate) struct Settings {
         deserialize_with = "values::gateway_write"
     )]
     pub(crate) gateway_write: Option<u64>,
+    pub(crate) gateway_keep: Option<u32>,
     pub(crate) gateway_proxy: Option<IpAddr>,
     pub(crate) http_host: Vec<String>,
     pub(crate) metrics: Option<SocketAddr>,
@@ -180,6 +181,7 @@ impl Default for Settings {
             gateway_content: None,
             gateway_dht: Vec::new(),
             gateway_write: None,
+            gateway_keep: None,
             gateway_proxy: None,
             http_host: Vec::new(),
             metrics: None,

@@ -8,7 +8,7 @@ use kad_core::limits::{Quotas, Source};
 use tokio::time::Instant;
 
 /// The least that a record costs, in bytes. It also limits the number of charges in memory.
-const MIN_COST: u64 = 2048;
+pub(super) const MIN_COST: u64 = 2048;
 
 /// Charges end at a multiple of this many seconds, so that a subnet's charges can be merged.
 const RESOLUTION: u64 = 60;
@@ -46,12 +46,23 @@ impl Budget {
             return None;
         }
 
+        Some(self.add(client, bytes, ttl))
+    }
+
+    /// Lets a charge end after `ttl` instead.
+    pub(super) fn reschedule(&mut self, charge: Charge, ttl: Duration) {
+        let Charge { client, bytes, .. } = charge;
+        self.refund(charge);
+        self.add(client, bytes, ttl);
+    }
+
+    fn add(&mut self, client: Source, bytes: u64, ttl: Duration) -> Charge {
         let end = (self.started.elapsed() + ttl)
             .as_secs()
             .next_multiple_of(RESOLUTION);
         self.quotas.add(client, bytes);
         *self.charges.entry((end, client)).or_default() += bytes;
-        Some(Charge { end, client, bytes })
+        Charge { end, client, bytes }
     }
 
     /// Cancels the charge for a record that was not sent.

@@ -11,13 +11,13 @@ use kad_core::protocol::{
     Coverage, FindValue, Found, Rejection, Request, Response, Space, StoreEntry, Want,
 };
 use kad_core::quorum::Reason;
-use kad_core::record::{Content, MAX_CLOCK_SKEW};
-use kad_core::{Kind, RecordError, UnixTime, Verdict};
+use kad_core::record::{CLOCK_TOLERANCE, Content, MAX_CLOCK_SKEW};
+use kad_core::{Key, Kind, Record, RecordError, UnixTime, Verdict};
 use kad_net::wire::watch::{KeyWatch, Watch};
 use kad_net::wire::{Codec, EncodeError, MAX_FRAME};
 use parking_lot::Mutex;
 
-use super::budget::Budget;
+use super::budget::{Budget, MIN_COST};
 use super::limits::{Permit, Permits, Rates};
 use super::lists::Lists;
 use super::watches::Watches;
@@ -25,10 +25,13 @@ use crate::api::extract::small_body;
 use crate::api::server::connection_limit;
 use crate::api::types::{Code, Problem};
 use crate::unstable::{Internals, gateway};
-use crate::{Node, NodeError};
+use crate::{Kept, Node, NodeError};
 
 /// The tokens for starting a watch, which takes a lookup and a read.
 const TOKENS_PER_WATCH: usize = 2;
+
+/// The tokens for a request to keep a record, which takes a read, a write and a flush of the store.
+const TOKENS_PER_KEEP: usize = 5;
 
 /// The state that all clients of a gateway share.
 pub(in crate::api) struct Holder {
@@ -75,6 +78,7 @@ impl Holder {
         &self,
         address: SocketAddr,
         body: Body,
+        wants_markers: bool,
     ) -> Result<(Bytes, Permit), Problem> {
         let client = Source::of_client(address.ip());
         let mut permit = self.requests.acquire(client)?;
@@ -86,9 +90,41 @@ impl Holder {
             permit = self.waits.acquire(client)?;
             self.watch(client, &frame).await?
         } else {
-            self.encode(&self.respond(address, client, frame).await?)?
+            self.encode(&self.respond(address, client, frame, wants_markers).await?)?
         };
         Ok((response, permit))
+    }
+
+    /// Keeps the signed record under `key` alive, if the node keeps fewer than `limit` for clients.
+    pub(super) async fn keep(
+        &self,
+        address: SocketAddr,
+        key: Key,
+        limit: u32,
+    ) -> Result<Kept, Problem> {
+        let client = Source::of_client(address.ip());
+        let _permit = self.requests.acquire(client)?;
+        self.rates.admit(client)?;
+        if limit == 0 {
+            let detail = "the gateway keeps no records for pages";
+            return Err(Problem::new(Code::Forbidden, detail)
+                .with_hint("start the gateway with --gateway-keep N"));
+        }
+        self.rates.charge(client, TOKENS_PER_KEEP - 1);
+
+        match gateway::keep(&self.node, key, client, limit).await {
+            Ok(kept) => {
+                // The value was read once and written once.
+                self.rates.charge_bytes(client, 2 * kept.entry.value.len());
+                Ok(kept)
+            }
+            Err(NodeError::StoreFull) => Err(Problem::new(
+                Code::NoSpace,
+                "the gateway cannot keep another record for this subnet",
+            )
+            .with_hint("ask another gateway, or raise --gateway-keep or --max-storage")),
+            Err(error) => Err(Problem::without_options(error)),
+        }
     }
 
     async fn respond(
@@ -96,6 +132,7 @@ impl Holder {
         address: SocketAddr,
         client: Source,
         frame: Bytes,
+        wants_markers: bool,
     ) -> Result<Response<SocketAddr>, Problem> {
         let is_writable = self.budget.lock().capacity > 0;
         let now = self.node.now();
@@ -135,7 +172,7 @@ impl Holder {
                 storing_nodes: 1,
             }),
             Ok(Request::FindValue(find)) if find.want == Want::Record => {
-                self.find(client, find).await?
+                self.find(client, find, wants_markers).await?
             }
             Ok(Request::Store { entries, .. }) if entries.is_empty() => {
                 Response::Rejected(Rejection::Malformed)
@@ -158,18 +195,25 @@ impl Holder {
     }
 
     /// Reads a key from a quorum, and returns the requested page of its records.
-    async fn find(&self, client: Source, find: FindValue) -> Result<Response<SocketAddr>, Problem> {
+    async fn find(
+        &self,
+        client: Source,
+        find: FindValue,
+        wants_markers: bool,
+    ) -> Result<Response<SocketAddr>, Problem> {
         self.check_kind(find.kind)?;
+        // A client that has not asked for markers would take their dates for a wrong clock.
+        let is_wanted = |record: &Record| wants_markers || record.valid_until() > self.node.now();
         let (list, next) = if find.kind.has_subkeys() {
             self.lists
-                .page(&self.node, &self.rates, client, find)
+                .page(&self.node, &self.rates, client, find, is_wanted)
                 .await?
         } else {
             let mut list = gateway::get(&self.node, find.key, find.kind).await?;
             self.rates.charge_records(client, &list.items);
             if find.kind != Kind::Immutable {
                 list.items
-                    .retain(|record| record.version() >= find.min_version);
+                    .retain(|record| record.version() >= find.min_version && is_wanted(record));
             }
             (list, None)
         };
@@ -213,28 +257,62 @@ impl Holder {
         }
 
         // A pair that expired early would uncover its predecessors, even a deleted value.
-        let ttl = self.time_until(record.expiry());
+        let ttl = self.time_in_store(&record);
         if kind == Kind::KeyValue && ttl + MAX_CLOCK_SKEW < self.node.rules().max_ttl {
             return Verdict::Refused(RecordError::BadTtl);
         }
 
+        // Holders keep a version for as long as the version that it replaces, which may have been much
+        // smaller. So a large version is charged for the maximum TTL until a read has shown its expiry.
         let size = record.as_bytes().len();
-        let Some(charge) = self.budget.lock().charge(client, size, ttl) else {
+        let max_ttl = self.node.rules().max_ttl;
+        let may_stay_longer =
+            kind == Kind::Signed && size as u64 > MIN_COST && ttl + CLOCK_TOLERANCE < max_ttl;
+        let longest = if may_stay_longer { max_ttl } else { ttl };
+        let Some(charge) = self.budget.lock().charge(client, size, longest) else {
             return Verdict::Full;
         };
-        let Err(error) = gateway::put(&self.node, record, entry.expected, client).await else {
-            return Verdict::Stored;
-        };
+
+        let key = record.key();
+        let is_swap = entry.expected.is_some() || record.condition().is_some();
+        let result = gateway::put(&self.node, record, entry.expected, client).await;
 
         // The error of an immutable value does not say whether it was sent.
-        let may_spread = kind == Kind::Immutable || matches!(error, NodeError::Unconfirmed(_));
+        let may_spread =
+            kind == Kind::Immutable || matches!(result, Ok(_) | Err(NodeError::Unconfirmed(_)));
         if !may_spread {
             self.budget.lock().refund(charge);
+        } else if may_stay_longer && let Some(held) = self.time_at_holders(client, key).await {
+            self.budget.lock().reschedule(charge, held.max(ttl));
         }
+
+        let Err(error) = result else {
+            return Verdict::Stored;
+        };
         // The error may have the reason of a validator, which may quote the value.
-        let verdict = verdict_of(&error, entry.expected.is_some());
+        let verdict = verdict_of(&error, is_swap);
         tracing::debug!(?verdict, "a write of a gateway's client has failed");
         verdict
+    }
+
+    /// How long the holders are asked to store a client's record. It follows from the record's bytes, as
+    /// the client can claim any expiry.
+    fn time_in_store(&self, record: &Record) -> Duration {
+        if !record.has_horizon() {
+            return self.time_until(record.valid_until());
+        }
+        let is_trusted = self.node.diagnostics().network_kind().is_trusted();
+        let start = record.issued().filter(|_| is_trusted);
+        let end = start.unwrap_or_else(|| self.node.now()) + self.node.rules().max_ttl;
+        self.time_until(end.min(record.valid_until()))
+    }
+
+    /// How long the holders store the signed record under a key; `None` if the read fails.
+    async fn time_at_holders(&self, client: Source, key: Key) -> Option<Duration> {
+        self.rates.charge(client, 1);
+        let list = gateway::get(&self.node, key, Kind::Signed).await.ok()?;
+        let expiry = list.items.iter().map(|record| record.expiry()).max();
+        Some(self.time_until(expiry.unwrap_or_default()))
     }
 
     async fn watch(&self, client: Source, frame: &Bytes) -> Result<Bytes, Problem> {

@@ -47,13 +47,14 @@ impl Lists {
         }
     }
 
-    /// Returns a page, and its last subkey if a further page follows.
+    /// Returns a page of the wanted records, and its last subkey if a further page follows.
     pub(super) async fn page(
         &self,
         node: &Node,
         rates: &Arc<Rates>,
         client: Source,
         request: FindValue,
+        is_wanted: impl Fn(&Record) -> bool,
     ) -> Result<(Listing<Record>, Option<Subkey>), Problem> {
         let mut list = match self.take(|list| list.client == client && list.request == request) {
             Some(list) => list,
@@ -67,7 +68,8 @@ impl Lists {
         let start = all
             .items
             .partition_point(|record| Some(record.subkey()) <= request.after);
-        let remaining = &all.items[start..];
+        let remaining = all.items[start..].iter().filter(|record| is_wanted(record));
+        let remaining = Vec::from_iter(remaining.take(MAX_RECORDS + 1).cloned());
         let (page, rest) = remaining.split_at(page_length(remaining.iter()));
         let next = page
             .last()

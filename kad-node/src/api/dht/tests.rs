@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::join_all;
 use kad_core::limits::Source;
 use kad_core::protocol::{Coverage, FindValue, Found, Request, Response, StoreEntry, Want};
-use kad_core::record::{KeyValueVersion, SignedVersion};
+use kad_core::record::{KeyValueVersion, SignedVersion, Terms};
 use kad_core::{
     Announcement, Key, Keypair, Kind, NetworkKind, Record, RecordError, Subkey, UnixTime, Verdict,
 };
@@ -20,12 +21,15 @@ use crate::testing::{self, Network};
 use crate::{Node, topic_key};
 
 const HOUR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(86_400);
+const YEAR: Duration = Duration::from_secs(365 * 86_400);
 const HONEST: u8 = 1;
 const HOSTILE: u8 = 2;
 
 struct Gateway {
     node: Node,
     holder: Holder,
+    wants_markers: bool,
 }
 
 impl Gateway {
@@ -44,12 +48,13 @@ impl Gateway {
         Self {
             node: node.clone(),
             holder: Holder::new(node, 1_000_000),
+            wants_markers: false,
         }
     }
 
     async fn post(&self, subnet: u8, frame: Bytes) -> Result<Bytes, Problem> {
-        let client = SocketAddr::from(([44, subnet, 0, 1], 5000));
-        Ok(self.holder.answer(client, frame.into()).await?.0)
+        let answer = (self.holder).answer(client(subnet), frame.into(), self.wants_markers);
+        Ok(answer.await?.0)
     }
 
     async fn ask(&self, subnet: u8, request: Request) -> Result<Response<SocketAddr>, Problem> {
@@ -114,15 +119,34 @@ impl Gateway {
     }
 
     fn signed(&self, name: u8, version: u64, value: &[u8]) -> Record {
+        self.signed_with(name, version, value, HOUR, Terms::default())
+    }
+
+    fn with_horizon(&self, name: u8, version: u64) -> Record {
+        let terms = Terms {
+            has_horizon: true,
+            condition: None,
+        };
+        self.signed_with(name, version, b"lasting", YEAR, terms)
+    }
+
+    fn signed_with(
+        &self,
+        name: u8,
+        version: u64,
+        value: &[u8],
+        ttl: Duration,
+        terms: Terms,
+    ) -> Record {
         let now = self.node.now();
         let draft = SignedVersion {
             salt: &[name],
             version,
             issued: now,
-            expiry: now + HOUR,
+            expiry: now + ttl,
             value: Some(value),
         };
-        Record::signed(&keypair(0), &draft, self.node.rules(), now).unwrap()
+        Record::signed_with(&keypair(0), &draft, terms, self.node.rules(), now).unwrap()
     }
 
     fn pair(&self, key: &str, expiry: UnixTime) -> Record {
@@ -137,6 +161,10 @@ impl Gateway {
         };
         Record::key_value(&keypair(0), &draft, self.node.rules(), now).unwrap()
     }
+}
+
+fn client(subnet: u8) -> SocketAddr {
+    SocketAddr::from(([44, subnet, 0, 1], 5000))
 }
 
 fn keypair(number: u8) -> Keypair {
@@ -254,6 +282,11 @@ fn a_client_cannot_replace_a_tombstone_with_a_pair_that_expires_early() {
         let brief = gateway.pair("deleted", network.now() + HOUR);
         assert_eq!(
             gateway.store(HOSTILE, &brief, None).await,
+            Verdict::Refused(RecordError::BadTtl)
+        );
+        let prolonged = brief.with_expiry(network.now() + 7 * DAY);
+        assert_eq!(
+            gateway.store(HOSTILE, &prolonged, None).await,
             Verdict::Refused(RecordError::BadTtl)
         );
     });
@@ -400,6 +433,159 @@ fn a_subnet_at_its_limits_does_not_affect_another_subnet() {
                 .await;
         assert_eq!(pings[499].as_ref().unwrap_err().code, Code::RateLimited);
         gateway.watch(HONEST, &topics(3), None).await.unwrap();
+    });
+}
+
+#[test]
+fn the_budget_is_charged_for_as_long_as_holders_store_a_record() {
+    testing::run(11, async |network| {
+        let ([horizon, claimed, successor], _nodes) =
+            Gateway::start(&network, NetworkKind::Open).await;
+        let now = network.now();
+        let understated = horizon.with_horizon(0, 1).with_expiry(now + HOUR);
+        let overstated = claimed.signed(1, 1, b"").with_expiry(now + 7 * DAY);
+        let large = successor.signed(0, 2, &[0; 60_000]);
+        let writes = [
+            (&horizon, understated),
+            (&claimed, overstated),
+            (&successor, large),
+        ];
+        for (gateway, record) in &writes {
+            assert_eq!(gateway.store(HONEST, record, None).await, Verdict::Stored);
+        }
+
+        let charged = || {
+            writes
+                .each_ref()
+                .map(|(gateway, _)| gateway.holder.budget_used() > 0)
+        };
+        network.sleep(2 * HOUR).await;
+        assert_eq!(charged(), [true, false, true]);
+        network.sleep(7 * DAY).await;
+        assert_eq!(charged(), [false; 3]);
+    });
+}
+
+#[test]
+fn only_a_client_that_asks_for_markers_gets_them() {
+    testing::run(12, async |network| {
+        let ([mut gateway, ..], _nodes) = Gateway::start(&network, NetworkKind::Open).await;
+        let topic = topic_key("room");
+        let announcement = |version, ttl| {
+            let now = network.now();
+            let draft = Announcement {
+                key: topic,
+                version,
+                issued: now,
+                expiry: now + ttl,
+                payload: Some(b""),
+            };
+            Record::provider(&keypair(1), &draft, gateway.node.rules(), now).unwrap()
+        };
+        let versions = [
+            (gateway.with_horizon(0, 1), gateway.signed(0, 2, b"brief")),
+            (announcement(1, DAY), announcement(2, HOUR)),
+        ];
+        for record in versions.iter().flat_map(|(first, second)| [first, second]) {
+            assert_eq!(gateway.store(HONEST, record, None).await, Verdict::Stored);
+        }
+        network.sleep(2 * HOUR).await;
+
+        for (_, ended) in &versions {
+            gateway.wants_markers = false;
+            let answer = gateway.find(ended.kind(), ended.key(), None).await;
+            assert_eq!(answer, Ok((Vec::new(), None, Coverage::Full)));
+
+            gateway.wants_markers = true;
+            let (found, ..) = gateway.find(ended.kind(), ended.key(), None).await.unwrap();
+            let [Found::Record(marker)] = &found[..] else {
+                panic!("{:?}: {found:?}", ended.kind())
+            };
+            assert_eq!(marker.as_bytes(), ended.as_bytes());
+        }
+    });
+}
+
+#[test]
+fn a_signed_condition_makes_a_swap_of_any_store() {
+    testing::run(13, async |network| {
+        let ([gateway, ..], _nodes) = Gateway::start(&network, NetworkKind::Open).await;
+        let swap = |version| {
+            let terms = Terms {
+                has_horizon: false,
+                condition: Some(1),
+            };
+            gateway.signed_with(0, version, b"", HOUR, terms)
+        };
+        for record in [gateway.signed(0, 1, b""), swap(2)] {
+            assert_eq!(gateway.store(HONEST, &record, None).await, Verdict::Stored);
+        }
+        assert_eq!(
+            gateway.store(HONEST, &swap(3), None).await,
+            Verdict::Conflict { current: 2 }
+        );
+    });
+}
+
+#[test]
+fn a_client_replaces_a_permanent_signed_record() {
+    testing::run(14, async |network| {
+        let ([gateway, ..], nodes) = Gateway::start(&network, NetworkKind::Cluster).await;
+        let owner = keypair(0);
+        let permanent = nodes[7].signed().put([0], "of a node").owner(&owner);
+        permanent.version(1).await.unwrap();
+
+        let next = gateway.signed(0, 2, b"of a page");
+        assert_eq!(gateway.store(HONEST, &next, None).await, Verdict::Stored);
+        let read = || nodes[6].signed().get(owner.node_id(), [0]);
+        assert_eq!(read().await.unwrap().unwrap().version, 2);
+        network.sleep(2 * HOUR).await;
+        assert_eq!(read().await.unwrap(), None);
+    });
+}
+
+#[test]
+fn a_gateway_keeps_records_within_its_limit_and_the_rate_of_a_subnet() {
+    testing::run(15, async |network| {
+        let ([gateway, ..], nodes) = Gateway::start(&network, NetworkKind::Open).await;
+        let records = Vec::from_iter((0..6).map(|name| gateway.with_horizon(name, 1)));
+        for record in &records {
+            assert_eq!(gateway.store(HONEST, record, None).await, Verdict::Stored);
+        }
+        let keep = async |subnet, key, limit| {
+            let kept = gateway.holder.keep(client(subnet), key, limit).await;
+            kept.map(|kept| kept.until).map_err(|problem| problem.code)
+        };
+
+        let horizon = Ok(records[0].end());
+        assert_eq!(
+            keep(HONEST, records[0].key(), 0).await,
+            Err(Code::Forbidden)
+        );
+        assert_eq!(
+            keep(HONEST, topic_key("absent"), 10).await,
+            Err(Code::NotFound)
+        );
+        for record in [&records[0], &records[1], &records[2], &records[0]] {
+            assert_eq!(keep(HOSTILE, record.key(), 10).await, horizon);
+        }
+        assert_eq!(
+            keep(HOSTILE, records[3].key(), 10).await,
+            Err(Code::NoSpace)
+        );
+        assert_eq!(keep(HONEST, records[4].key(), 10).await, horizon);
+
+        // The requests end before their first answer, and are charged anyway.
+        network.sleep(HOUR).await;
+        let attempts = (0..81).map(|_| keep(HOSTILE, records[0].key(), 10).now_or_never());
+        let refused = attempts.filter(|result| *result == Some(Err(Code::RateLimited)));
+        assert_eq!(refused.count(), 1);
+
+        network.sleep(8 * DAY).await;
+        for (name, is_kept) in [(0, true), (3, false), (4, true), (5, false)] {
+            let found = nodes[7].signed().get(keypair(0).node_id(), [name]).await;
+            assert_eq!(found.unwrap().is_some(), is_kept, "{name}");
+        }
     });
 }
 

@@ -141,6 +141,10 @@ pub(crate) struct Args {
     /// Let these pages write too, up to this total size of unexpired records, such as 500MB
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "HTTP")]
     gateway_write: Option<u64>,
+    /// Let these pages ask the node to keep signed records alive, up to N records for all pages
+    /// [default: 0]
+    #[arg(long, value_name = "N", help_heading = "HTTP")]
+    gateway_keep: Option<u32>,
     /// Address of the gateway's reverse proxy, whose X-Forwarded-For header names the client
     #[arg(long, value_name = "IP", help_heading = "HTTP")]
     gateway_proxy: Option<IpAddr>,
@@ -258,6 +262,7 @@ impl Args {
         settings.gateway_content = self.gateway_content.or(settings.gateway_content);
         settings.gateway_dht = given_or(&self.gateway_dht, &settings.gateway_dht);
         settings.gateway_write = self.gateway_write.or(settings.gateway_write);
+        settings.gateway_keep = self.gateway_keep.or(settings.gateway_keep);
         settings.gateway_proxy = self.gateway_proxy.or(settings.gateway_proxy);
         settings.http_host = given_or(&self.http_host, &settings.http_host);
         settings.metrics = self.metrics.or(settings.metrics);

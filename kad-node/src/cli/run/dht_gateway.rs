@@ -10,6 +10,7 @@ use crate::cli::config::Settings;
 use crate::cli::daemon;
 use crate::cli::data_directory::DataDirectory;
 use crate::cli::failure::Failure;
+use crate::cli::format::counted;
 
 /// The smallest write budget in bytes. A smaller number probably lacks its unit.
 const MIN_WRITE_BUDGET: u64 = 10_000;
@@ -25,6 +26,11 @@ pub(super) fn configure(
             return Err(failure.with_hint(
                 "add --gateway-dht ORIGIN, or remove the saved settings with \
                  --reset gateway_write,gateway_proxy",
+            ));
+        }
+        if settings.gateway_keep.is_some_and(|limit| limit > 0) {
+            return Err(Failure::usage("--gateway-keep needs --gateway-dht").with_hint(
+                "add --gateway-dht ORIGIN, or remove the saved setting with --reset gateway_keep",
             ));
         }
         return Ok(None);
@@ -49,6 +55,7 @@ pub(super) fn configure(
 
     let gateway = DhtGateway::new(&settings.gateway_dht)
         .write_budget(settings.gateway_write.unwrap_or(0))
+        .keep_limit(settings.gateway_keep.unwrap_or(0))
         .proxy(settings.gateway_proxy);
     if !is_network_closed(settings) {
         return Ok(Some(gateway));
@@ -79,6 +86,9 @@ pub(super) fn describe(address: SocketAddr, settings: &Settings) -> Option<Strin
     };
     let origins = settings.gateway_dht.join(", ");
     let mut line = format!("http://{address}, {access}, for {origins}");
+    if let Some(limit @ 1..) = settings.gateway_keep {
+        line += &format!(", keeps up to {}", counted(limit.into(), "record"));
+    }
     if let Some(file) = &settings.membership {
         // Members sign under the key of their authority, not under the name that users see.
         line += &format!(", with network \"{}\"", file.authority());

@@ -26,6 +26,9 @@ const GATEWAYS: usize = 3;
 /// The bytes that pages may write through each gateway.
 const WRITE_BUDGET: u64 = 50_000_000;
 
+/// The records that each gateway keeps alive for pages.
+const KEEP_LIMIT: u32 = 1000;
+
 /// Prints commands that use the network, and serves them until a signal arrives. `key` is the key
 /// of the content in the DHT.
 pub(super) async fn serve_commands(
@@ -87,7 +90,9 @@ async fn start_gateways(network: &Network, tasks: &mut JoinSet<()>) -> io::Resul
         let address = listener.local_addr()?;
         urls.push(format!("http://{address}"));
 
-        let dht = DhtGateway::new(["*"]).write_budget(WRITE_BUDGET);
+        let dht = DhtGateway::new(["*"])
+            .write_budget(WRITE_BUDGET)
+            .keep_limit(KEEP_LIMIT);
         let api = Api::new(node.clone(), ApiOptions::default().dht_gateway(dht));
         let router = api.gateway_router(Hosts::new(address.ip(), []), GatewayContent::Pinned);
         tasks.spawn(serve(listener, router));
