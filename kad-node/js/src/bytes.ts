@@ -33,6 +33,15 @@ export function parseKey(hex: string, label: string, hint: string): Uint8Array {
   return hexToBytes(hex);
 }
 
+/** The fields of an untrusted JSON object; none if the bytes are anything else. */
+export function parseJson(bytes: Uint8Array): Record<string, unknown> {
+  try {
+    return JSON.parse(new TextDecoder().decode(bytes)) ?? {};
+  } catch {
+    return {};
+  }
+}
+
 /** Checks that an argument is an integer from `min` to `max`. */
 export function toInteger(value: number | bigint, label: string, min = 0n, max = MAX_U64): bigint {
   const isInteger = typeof value === "bigint" || Number.isSafeInteger(value);

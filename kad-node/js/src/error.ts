@@ -4,7 +4,8 @@
 const HINTS = {
   connection_failed: "check the URL, and that the gateway is running",
   denied: "the operator's deny list or validator refuses this record",
-  forbidden: "a gateway needs --gateway-dht ORIGIN for reads, and --gateway-write SIZE for writes",
+  forbidden:
+    "a gateway needs --gateway-dht ORIGIN for reads, --gateway-write SIZE for writes, and --gateway-keep N to keep records",
   invalid_record: "check that the client and the nodes use the same network and record types",
   invalid_request: "check the arguments, and the options of the client",
   invalid_response: "check that the URL names a gateway that runs with --gateway-dht",
@@ -12,6 +13,7 @@ const HINTS = {
   no_answer: "check the gateways, or raise the option `timeout`",
   no_peers: "the gateway has not joined its network; try again later",
   no_space: "wait for records to expire, or ask the operator to raise --gateway-write",
+  not_found: "write the record first, and keep it before it expires",
   precondition_failed: "read the record again, and pass its version as `expected`",
   quorum_not_met: "too few gateways or nodes are reachable; try again later",
   rate_limited:

@@ -1,9 +1,10 @@
 /** HTTP requests to one gateway. */
 
 import { Semaphore } from "./async.js";
-import { toHex } from "./bytes.js";
+import { parseJson, toHex } from "./bytes.js";
 import { isErrorCode, KadError, type ErrorCode } from "./error.js";
 import type { Network } from "./network.js";
+import { KEEP_ROUTE_HINT } from "./wire/keep.js";
 import { MAX_FRAME, type Request } from "./wire/messages.js";
 
 /** Concurrent reads and writes without TLS: browsers open 6 HTTP/1.1 connections to a host. */
@@ -24,12 +25,18 @@ const STATUS_CODES: Record<number, ErrorCode> = {
   501: "invalid_response",
 };
 
+/** The hints for a refusal to keep a record. */
+const KEEP_HINTS: Partial<Record<ErrorCode, string>> = {
+  invalid_response: KEEP_ROUTE_HINT,
+  no_space: "ask the operator to raise --gateway-keep, or keep the record with a node of your own",
+};
+
 export class Gateway {
   /** The base URL, without a trailing slash. */
   readonly url: string;
   /** Limits the reads and writes in flight. Waiting WATCH requests have their own limit. */
   readonly permits: Semaphore;
-  readonly #endpoint: string;
+  readonly #networkId: string;
   readonly #networkName: string;
   readonly #headers: Record<string, string> = {};
 
@@ -44,7 +51,7 @@ export class Gateway {
     this.url = parsed.origin + parsed.pathname.replace(/\/+$/, "");
     this.permits = new Semaphore(parsed.protocol === "https:" ? HTTPS_REQUESTS : HTTP_REQUESTS);
     this.#networkName = network.name;
-    this.#endpoint = `${this.url}/dht?network=${toHex(network.digest.subarray(0, 8))}`;
+    this.#networkId = toHex(network.digest.subarray(0, 8));
 
     // Any further header, even Content-Type, would make browsers send a preflight request.
     if (token) {
@@ -57,8 +64,13 @@ export class Gateway {
 
   /** Sends one request. Every failure is a `KadError`, also after the signal is aborted. */
   async send<T>(request: Request<T>, signal: AbortSignal): Promise<T> {
+    const { keep } = request;
+    const url = keep
+      ? `${this.url}/dht/keep/${keep.key}?network=${this.#networkId}${keep.parameters}`
+      : `${this.url}/dht?network=${this.#networkId}&markers=true`;
+
     try {
-      const response = await fetch(this.#endpoint, {
+      const response = await fetch(url, {
         method: "POST",
         body: request.frame.slice(),
         headers: this.#headers,
@@ -69,7 +81,7 @@ export class Gateway {
       });
       const body = await readBody(response);
       if (!response.ok) {
-        throw this.#toError(response.status, body);
+        throw this.#toError(response.status, body, keep !== undefined);
       }
       return request.decode(body);
     } catch (cause) {
@@ -83,7 +95,8 @@ export class Gateway {
         : undefined;
       throw new KadError("connection_failed", "cannot reach the gateway", {
         cause,
-        hint: this.#pathHint() ?? browserHint,
+        // A proxy that lacks the route sends no CORS headers, which looks like a refused connection.
+        hint: this.#pathHint() ?? (keep ? KEEP_ROUTE_HINT : browserHint),
         maySpread: true,
       });
     }
@@ -103,17 +116,21 @@ export class Gateway {
     return endsInDht ? "remove /dht from the gateway's URL; the client appends it" : undefined;
   }
 
-  #toError(status: number, body: Uint8Array): KadError {
-    const problem = parseProblem(body);
+  #toError(status: number, body: Uint8Array, isKeep: boolean): KadError {
+    const problem = parseJson(body);
     const isServerError = status >= 500;
     let code = STATUS_CODES[status] ?? (isServerError ? "unavailable" : "invalid_response");
     let message = toText(problem.detail) ?? `HTTP status ${status}`;
     let hint: string | undefined;
 
-    if (isErrorCode(problem.code)) {
+    // A read reports a missing record in a frame, so there `not_found` means a wrong URL.
+    if (isErrorCode(problem.code) && (isKeep || problem.code !== "not_found")) {
       code = problem.code;
       // The hints for server errors name flags of the CLI, which a page does not have.
       hint = isServerError ? undefined : toText(problem.hint);
+    }
+    if (isKeep) {
+      hint = code === "not_found" ? undefined : (KEEP_HINTS[code] ?? hint);
     }
     if (status === 404 || status === 405) {
       hint = this.#pathHint() ?? hint;
@@ -122,7 +139,7 @@ export class Gateway {
     if (code === "invalid_request") {
       message += `; this client's network is "${this.#networkName}"`;
     }
-    return new KadError(code, message, { hint, maySpread: isServerError });
+    return new KadError(code, message, { hint, maySpread: isServerError && code !== "no_space" });
   }
 }
 
@@ -149,14 +166,6 @@ async function readBody(response: Response): Promise<Uint8Array> {
 /** Whether this is a page or a worker. Node.js has no origin, and no limit of connections. */
 function isBrowser(): boolean {
   return "origin" in globalThis;
-}
-
-function parseProblem(body: Uint8Array): Record<string, unknown> {
-  try {
-    return JSON.parse(new TextDecoder().decode(body)) ?? {};
-  } catch {
-    return {};
-  }
 }
 
 /** Shortens untrusted text, and removes control characters, which a terminal would interpret. */

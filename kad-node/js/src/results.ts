@@ -1,6 +1,8 @@
 /** The options and results that all kinds of record share. */
 
 import type { KadError } from "./error.js";
+import type { KadRecord } from "./record/layout.js";
+import { toDate } from "./time.js";
 
 /** The options of every operation. */
 export interface Options {
@@ -22,9 +24,9 @@ export interface PutOptions extends Options {
   /**
    * Seconds until the value expires. Default: the maximum TTL for pairs, and otherwise 24 hours.
    *
-   * A signed record never ends before the TTL of its predecessor. After a delete by this client,
-   * it lasts as long as the
-   * tombstone (the maximum TTL), whatever `ttl` says. For presence, announce a provider instead.
+   * A signed record never ends before a predecessor that has a TTL. After a delete by this client, it
+   * may last as long as the tombstone (the maximum TTL), whatever `ttl` says. For presence, announce a
+   * provider instead.
    */
   ttl?: number;
 }
@@ -35,9 +37,23 @@ export interface Stored {
   key: string;
   /** The version that was written; 0 for an immutable value. */
   version: bigint;
-  /** When the value expires. Nothing republishes it. */
+  /** When the value expires, unless it has a horizon and is kept. */
   expires: Date;
+  /** Until when any node can keep this version alive; `null` if it has no horizon. */
+  horizon: Date | null;
   /** The number of gateways that had acknowledged the write when it returned. */
+  gateways: number;
+}
+
+/** A record that gateways have agreed to keep alive, with all its later versions. */
+export interface Kept {
+  /** The key in the DHT, in hexadecimal. */
+  key: string;
+  /** The newest version that the gateways report, which may be a deletion. */
+  version: bigint;
+  /** When the keeping ends, unless a later version follows; `null` for never. */
+  until: Date | null;
+  /** The number of gateways that had agreed when the call returned. */
   gateways: number;
 }
 
@@ -70,6 +86,10 @@ export type ListChange<T> = ({ type: "list" } & Listing<T>) | { type: "error"; e
 
 /** A stream of events. It starts at the first `next()`, and ends with `return()` or its signal. */
 export type Watch<T> = AsyncGenerator<T, void, undefined>;
+
+export function horizonOf(record: KadRecord): Date | null {
+  return record.hasHorizon ? toDate(record.end) : null;
+}
 
 /** Copies the bytes, so that the application cannot change a record that a watch still holds. */
 export function toValue(bytes: Uint8Array): Value {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { sleep } from "../dist/async.js";
 import { Client, topicKey } from "../dist/index.js";
-import { FakeNetwork, FIND_VALUE, hang, on, STORE, until } from "./support.js";
+import { FakeNetwork, FIND_VALUE, follow, hang, on, STORE, until } from "./support.js";
 
 test("a pair is written, read and deleted", async (t) => {
   const dht = new FakeNetwork(t).client();
@@ -79,6 +79,35 @@ test("a list has all pages, and no withdrawn provider", async (t) => {
     ids.sort(),
   );
   assert.ok(complete);
+});
+
+test("each instance of a provider is announced and withdrawn alone", async (t) => {
+  const dht = new FakeNetwork(t).client();
+  const topic = topicKey("workers");
+  const decode = (bytes) => new TextDecoder().decode(bytes);
+  const listed = ({ items }) =>
+    items.map(({ id, instance, payload }) => [id, decode(instance), decode(payload)]).sort();
+  const id = await dht.id();
+
+  await dht.providers.announce(topic, { payload: "any" });
+  await dht.providers.announce(topic, { instance: "eu", payload: "gpu" });
+  await dht.providers.announce(topic, { instance: "us", payload: "cpu" });
+  const all = [
+    [id, "", "any"],
+    [id, "eu", "gpu"],
+    [id, "us", "cpu"],
+  ];
+  assert.deepEqual(listed(await dht.providers.get(topic)), all);
+
+  const next = follow(t, dht.providers.watch(topic));
+  assert.deepEqual(listed(await next()), all);
+  await dht.providers.withdraw(topic, { instance: "us" });
+  assert.deepEqual(listed(await next()), all.slice(0, 2));
+
+  await dht.providers.announce(topic, { instance: new Uint8Array(64) });
+  await assert.rejects(dht.providers.announce(topic, { instance: new Uint8Array(65) }), {
+    code: "invalid_request",
+  });
 });
 
 test("the check of a type decides what is written and read", async (t) => {

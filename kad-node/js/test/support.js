@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { abortable, sleep } from "../dist/async.js";
-import { compare, concat, equal } from "../dist/bytes.js";
+import { compare, concat, equal, toHex } from "../dist/bytes.js";
 import { Client } from "../dist/index.js";
 import { Kind, parseRecord } from "../dist/record/layout.js";
 import { RecordSet } from "../dist/record/precedence.js";
@@ -12,6 +12,8 @@ export const PING = 0x01;
 export const FIND_VALUE = 0x03;
 export const STORE = 0x04;
 export const WATCH = 0x10;
+/** Stands for the request to keep a record, which has no frame. */
+export const KEEP = "keep";
 
 const FROM_THE_FUTURE = 8;
 const PAGE_SIZE = 2;
@@ -23,7 +25,7 @@ function answer(kind, flags, ...fields) {
   return new Response(concat(Uint8Array.of(1, kind | 0x80, flags), ...body, Uint8Array.of(0)));
 }
 
-export function values(records, { coverage = 0, next, remaining = 3600 } = {}) {
+export function values(records, { coverage = 0, next, remaining = 0 } = {}) {
   const found = records.flatMap(({ bytes }) => [0, remaining, encodeBytes(bytes)]);
   return answer(
     FIND_VALUE,
@@ -47,6 +49,7 @@ export function changes(cursor, records) {
   );
 }
 
+export const kept = (key, version, until) => Response.json({ key, version: `${version}`, until });
 export const pong = (time) => answer(PING, 0, time, 0);
 export const verdict = (code, detail = 0) => answer(STORE, 0, 1, code, detail, 0);
 export const problem = (status, code) => Response.json({ code, detail: code }, { status });
@@ -55,6 +58,12 @@ export const hang = () => new Promise(() => {});
 /** A fault that affects one kind of request. */
 export function on(kind, respond) {
   return (request) => (request === kind ? respond() : undefined);
+}
+
+/** Returns a function that waits for the next event. The watch ends with the test. */
+export function follow(t, watch) {
+  t.after(() => watch.return());
+  return async () => (await watch.next()).value;
 }
 
 export async function until(condition) {
@@ -73,6 +82,7 @@ export class FakeNetwork {
     url: `http://${host}.test`,
     fault: undefined,
     requests: [],
+    urls: [],
     inFlight: 0,
     peak: 0,
   }));
@@ -92,6 +102,12 @@ export class FakeNetwork {
     this.gateways.forEach((gateway) => (gateway.fault = fault));
   }
 
+  /** Stores a record without any check, and notifies the watches. */
+  push(record) {
+    this.log.push(record);
+    this.#waiting.splice(0).forEach((wake) => wake());
+  }
+
   shiftClientClock(seconds) {
     this.#test.after(() => (Date.now = realNow));
     Date.now = () => realNow() + 1000 * seconds;
@@ -99,20 +115,22 @@ export class FakeNetwork {
 
   async #fetch(url, { body, signal }) {
     const gateway = this.gateways.find((gateway) => url.startsWith(gateway.url));
-    const kind = body[1];
+    const kind = url.includes("/dht/keep/") ? KEEP : body[1];
     gateway.requests.push(kind);
+    gateway.urls.push(new URL(url));
     gateway.inFlight++;
     gateway.peak = Math.max(gateway.peak, gateway.inFlight);
 
     try {
       const faulty = await abortable(Promise.resolve(gateway.fault?.(kind)), signal);
-      return faulty ?? (await abortable(this.#serve(kind, new Reader(body.slice(3))), signal));
+      const reader = new Reader(body.slice(3));
+      return faulty ?? (await abortable(this.#serve(kind, reader, new URL(url)), signal));
     } finally {
       gateway.inFlight--;
     }
   }
 
-  async #serve(kind, reader) {
+  async #serve(kind, reader, url) {
     switch (kind) {
       case PING:
         return pong(Math.floor(realNow() / 1000));
@@ -122,7 +140,14 @@ export class FakeNetwork {
         return this.#store(reader);
       case WATCH:
         return this.#watch(reader);
+      case KEEP:
+        return this.#keep(url.pathname.split("/").at(-1));
     }
+  }
+
+  #keep(key) {
+    const newest = this.log.findLast((record) => toHex(record.key) === key);
+    return newest ? kept(key, newest.version, Number(newest.expiry)) : problem(404, "not_found");
   }
 
   #held({ kind, key }) {
@@ -165,8 +190,7 @@ export class FakeNetwork {
       return verdict(2, current.version);
     }
 
-    this.log.push(record);
-    this.#waiting.splice(0).forEach((wake) => wake());
+    this.push(record);
     return verdict(0);
   }
 

@@ -4,13 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { sleep } from "../dist/async.js";
 import { topicKey } from "../dist/index.js";
-import { changes, FakeNetwork, FIND_VALUE, on, problem, until, WATCH } from "./support.js";
-
-/** Returns a function that waits for the next event. The watch ends with the test. */
-function follow(t, watch) {
-  t.after(() => watch.return());
-  return async () => (await watch.next()).value;
-}
+import { changes, FakeNetwork, FIND_VALUE, follow, on, problem, until, WATCH } from "./support.js";
 
 test("a watch reports writes, deletions and expiries, and ignores replays", async (t) => {
   const network = new FakeNetwork(t);

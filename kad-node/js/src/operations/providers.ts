@@ -1,13 +1,15 @@
 /** The operations on provider announcements. */
 
-import { parseKey, toBytes, toHex, type Data } from "../bytes.js";
+import { concat, KEY_BYTES, parseKey, toBytes, type Data } from "../bytes.js";
+import { KadError } from "../error.js";
+import { idOf } from "../hash.js";
 import { checkOptions } from "../options.js";
 import type { Target } from "../quorum/answer.js";
 import type { Context } from "../quorum/context.js";
 import { readList } from "../quorum/read.js";
 import { write } from "../quorum/write.js";
 import { buildSigned, checkTtl, checkValue, nextVersion } from "../record/build.js";
-import { Kind, type KadRecord } from "../record/layout.js";
+import { Kind, MAX_INSTANCE, type KadRecord } from "../record/layout.js";
 import type {
   ListChange,
   Listing,
@@ -25,13 +27,21 @@ import { escapePayload, stripAddress } from "../wire/address.js";
 /** A node or a client that has announced a key. */
 export interface Provider {
   id: string;
+  /** Distinguishes the announcements of one provider; empty if it has named no instance. */
+  instance: Uint8Array<ArrayBuffer>;
   /** The application's data, without the address that a node may add. */
   payload: Uint8Array<ArrayBuffer>;
   expires: Date;
 }
 
+/** Selects one of a provider's announcements under a key. */
+export interface InstanceOptions extends Options {
+  /** A name of up to 64 bytes. Each instance is announced and withdrawn alone. Default: empty. */
+  instance?: Data;
+}
+
 /** The options of an announcement. */
-export interface AnnounceOptions extends PutOptions {
+export interface AnnounceOptions extends PutOptions, InstanceOptions {
   /** Up to 1 KiB of the application's data. Default: empty. */
   payload?: Data;
 }
@@ -48,20 +58,20 @@ export class Providers {
 
   /** Announces this client as a provider. Repeat the call before the announcement expires. */
   async announce(key: string, options: AnnounceOptions = {}): Promise<Stored> {
-    checkOptions(options, ["payload", "ttl", "signal"]);
+    checkOptions(options, ["payload", "instance", "ttl", "signal"]);
     const { network } = this.#context;
     const payload = escapePayload(toBytes(options.payload ?? "", "the payload"));
     const value = checkValue(Kind.provider, payload, network);
     return this.#write(key, value, checkTtl(options.ttl, network), options);
   }
 
-  /** Withdraws this client's announcement. */
-  async withdraw(key: string, options: Options = {}): Promise<Stored> {
-    checkOptions(options);
+  /** Withdraws this client's announcement of one instance. */
+  async withdraw(key: string, options: InstanceOptions = {}): Promise<Stored> {
+    checkOptions(options, ["instance", "signal"]);
     return this.#write(key, null, this.#context.network.maxTtl, options);
   }
 
-  /** Lists the providers, in the order of their ids. */
+  /** Lists each instance of each provider. Those without an instance are in the order of their ids. */
   async get(key: string, options: ReadOptions = {}): Promise<Listing<Provider>> {
     return readList(this.#context, targetOf(key), toProvider, options);
   }
@@ -71,12 +81,22 @@ export class Providers {
     return this.#watches.open(targetOf(key), reportLists(toProvider), options);
   }
 
-  #write(key: string, value: Uint8Array | null, ttl: bigint, options: Options): Promise<Stored> {
+  #write(
+    key: string,
+    value: Uint8Array | null,
+    ttl: bigint,
+    options: InstanceOptions,
+  ): Promise<Stored> {
     const target = targetOf(key);
+    const instance = toBytes(options.instance ?? "", "the instance");
+    if (instance.length > MAX_INSTANCE) {
+      throw new KadError("invalid_request", `the instance must have at most ${MAX_INSTANCE} bytes`);
+    }
+
     const build = async (now: bigint, previous?: KadRecord) => {
       const draft = {
         kind: Kind.provider,
-        name: target.key,
+        name: concat(target.key, instance),
         value,
         version: nextVersion(previous),
         issued: now,
@@ -94,7 +114,8 @@ function targetOf(key: string): Target {
 
 function toProvider(record: KadRecord): Provider {
   return {
-    id: toHex(record.subkey),
+    id: idOf(record.author),
+    instance: record.name.slice(KEY_BYTES),
     payload: stripAddress(record.value).slice(),
     expires: toDate(record.expiry),
   };

@@ -7,7 +7,7 @@ import { checkOptions } from "../options.js";
 import { parseRecord } from "../record/layout.js";
 import type { RecordType } from "../record/type.js";
 import { verify } from "../record/verify.js";
-import { toValue, type Value } from "../results.js";
+import { horizonOf, toValue, type Value } from "../results.js";
 import { NEVER, toDate, unixNow } from "../time.js";
 
 /** The options of {@link verifyRecord}. */
@@ -36,6 +36,10 @@ export interface VerifiedRecord extends Value {
   deleted: boolean;
   /** When the value expires, which for a pair may be in the past; `null` for never. */
   expires: Date | null;
+  /** Equals `expires` if that is a horizon. */
+  horizon: Date | null;
+  /** The signed condition of a compare-and-swap; `null` for any other record. */
+  expected: bigint | null;
 }
 
 /** Verifies the bytes of a record as a node does. Rejects with a `KadError` if they are invalid. */
@@ -61,5 +65,7 @@ export async function verifyRecord(
     author: record.author.length > 0 ? idOf(record.author) : null,
     deleted: record.isTombstone,
     expires: record.end === NEVER ? null : toDate(record.end),
+    horizon: horizonOf(record),
+    expected: record.condition ?? null,
   };
 }

@@ -7,9 +7,9 @@ import type { Network } from "../network.js";
 import { RecordError } from "../record/error.js";
 import { hasSubkeys, parseRecord, type KadRecord } from "../record/layout.js";
 import type { RecordType } from "../record/type.js";
-import { showsWrongClock, verify } from "../record/verify.js";
+import { showsWrongClock, verify, withRemaining } from "../record/verify.js";
 import { unixNow } from "../time.js";
-import { findValue, type Filter, type Page } from "../wire/messages.js";
+import { findValue, type Filter, type Page, type Replica } from "../wire/messages.js";
 import type { Exchange } from "./exchange.js";
 
 /** The size at which a list is cut off and marked as incomplete. */
@@ -23,7 +23,7 @@ export interface Target extends Filter {
 
 export interface Answer {
   gateway: Gateway;
-  /** Verified records, including tombstones and ended pairs. */
+  /** Verified records, including tombstones, markers and ended pairs. */
   records: KadRecord[];
   isComplete: boolean;
   /** Whether a record of a list was left out because it does not verify. */
@@ -58,7 +58,7 @@ export async function fetchAnswer(
 
     for (const found of page.found) {
       exchange.requireNeeded();
-      bytes += found.length;
+      bytes += found.bytes.length;
       await addRecord(answer, found, target, network);
     }
     if (!page.next) {
@@ -81,7 +81,7 @@ function checkPaging({ found, next }: Page, target: Target, after?: Uint8Array):
 /** Applies the rules for invalid records of protocol.md, "Reading". */
 async function addRecord(
   answer: Answer,
-  found: Uint8Array,
+  found: Replica,
   target: Target,
   network: Network,
 ): Promise<void> {
@@ -89,8 +89,8 @@ async function addRecord(
   let record: KadRecord | undefined;
 
   try {
-    // The remaining TTL of an immutable value is not signed, so a gateway could end the value early.
-    record = parseRecord(found, now + network.maxTtl);
+    const parsed = parseRecord(found.bytes, now + network.maxTtl);
+    record = withRemaining(parsed, found.remaining, network, now, target.type);
     if (record.kind !== target.kind || !equal(record.key, target.key)) {
       throw new RecordError("wrong_key");
     }

@@ -5,7 +5,7 @@ import { KadError } from "../error.js";
 import type { Network } from "../network.js";
 import { RecordError } from "../record/error.js";
 import { Kind, type KadRecord } from "../record/layout.js";
-import { precedence } from "../record/precedence.js";
+import { breaksCondition, precedence } from "../record/precedence.js";
 import type { RecordType } from "../record/type.js";
 import { unixNow } from "../time.js";
 import { store } from "../wire/messages.js";
@@ -27,8 +27,6 @@ const Verdict = {
 
 export interface Delivery {
   record: KadRecord;
-  /** The condition of a compare-and-swap. */
-  expected?: bigint;
   type?: RecordType;
 }
 
@@ -49,9 +47,9 @@ export async function deliver(
   delivery: Delivery,
   network: Network,
 ): Promise<void> {
-  const { record, expected } = delivery;
+  const { record } = delivery;
   const remaining = record.kind === Kind.immutable ? max(record.expiry - unixNow(), 1n) : 0n;
-  const request = store(record.bytes, remaining, expected);
+  const request = store(record.bytes, remaining, record.condition);
 
   let verdict = await exchange.send(request);
   for (let retries = 0; verdict.code === Verdict.rateLimited; retries++) {
@@ -95,7 +93,7 @@ export async function deliver(
  */
 async function fetchWinner(
   exchange: Exchange,
-  { record, expected, type }: Delivery,
+  { record, type }: Delivery,
   network: Network,
 ): Promise<KadRecord | undefined> {
   // In a list, request the one page that begins with the record's subkey.
@@ -108,6 +106,5 @@ async function fetchWinner(
   if (!held || equal(held.bytes, record.bytes)) {
     return undefined;
   }
-  const breaksCondition = expected !== undefined && held.version > expected;
-  return breaksCondition || precedence(held, record) > 0 ? held : undefined;
+  return breaksCondition(held, record) || precedence(held, record) > 0 ? held : undefined;
 }

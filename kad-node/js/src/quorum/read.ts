@@ -1,12 +1,15 @@
 /**
  * Reads through all gateways. While a minority is faulty, any majority includes an honest gateway
  * that has read from a quorum of holders, so the greatest verified record is current.
+ *
+ * The exception is a compare-and-swap that its holders have refused, and that a faulty gateway serves
+ * anyway. It loses against a version that breaks its condition, if a majority has that version.
  */
 
 import { KadError } from "../error.js";
 import { checkOptions, READ_OPTIONS } from "../options.js";
 import { hasSubkeys, isLive, Kind, type KadRecord } from "../record/layout.js";
-import { RecordSet } from "../record/precedence.js";
+import { breaksCondition, RecordSet, versionOrder } from "../record/precedence.js";
 import type { Listing, ReadOptions } from "../results.js";
 import { CLOCK_TOLERANCE, unixNow } from "../time.js";
 import { fetchAnswer, type Answer, type Target } from "./answer.js";
@@ -15,7 +18,7 @@ import type { Context } from "./context.js";
 import { gather, summarize, type Deadline, type Progress, type Tally } from "./gather.js";
 
 export interface Found {
-  /** The winner of each subkey, including tombstones and ended pairs. */
+  /** The winner of each subkey, including tombstones, markers and ended pairs. */
   records: KadRecord[];
   /** The records that have a value. */
   live: KadRecord[];
@@ -85,9 +88,12 @@ export async function read(context: Context, target: Target, deadline: Deadline)
     judge: (tally) => judge(tally, target, majority),
   });
 
+  const prevailing = rivalsOf(answers, target).find(({ votes }) => votes >= majority)?.rival;
   const winners = new RecordSet();
   for (const { gateway, records, error } of answers) {
-    records.forEach((record) => winners.add(record));
+    records
+      .filter((record) => !prevailing || !breaksCondition(prevailing, record))
+      .forEach((record) => winners.add(record));
     if (error) {
       failures.unshift({ gateway, error });
     }
@@ -105,11 +111,14 @@ export async function read(context: Context, target: Target, deadline: Deadline)
     return { records, live, isComplete: false, error };
   }
 
-  // Gateways also return ended pairs, so only their clocks can show that a pair is still live.
-  const ended = records.find((record) => !record.isTombstone && record.end <= now);
-  if (ended) {
+  // Gateways also return markers and ended pairs, so only their clocks can show whether a value that
+  // has ended here, or that is held beyond its expiry, is live.
+  const doubtful = records.filter(
+    (record) => !record.isTombstone && (record.end <= now || record.hidesUntil > record.expiry),
+  );
+  if (doubtful.length > 0) {
     const offset = await context.clock.offset(deadline);
-    if (isLive(ended, now - offset)) {
+    if (doubtful.some((record) => isLive(record, now - offset) !== isLive(record, now))) {
       checkOffset(offset, CLOCK_TOLERANCE);
     }
   }
@@ -132,9 +141,26 @@ function judge({ answers, pending }: Tally<Answer>, target: Target, majority: nu
     return confirmed + pending >= majority ? "open" : "closing";
   }
 
+  // The remaining answers may overrule a swap.
+  const rivals = rivalsOf(answers, target);
+  if (rivals.some(({ votes }) => votes < majority && votes + pending >= majority)) {
+    return "open";
+  }
+
   // One gateway must not be able to mark a list as incomplete.
   const mayBecomeComplete = complete < majority && complete + pending >= majority;
   return hasSubkeys(target.kind) && mayBecomeComplete ? "closing" : "decided";
+}
+
+/** The versions that break the condition of another answer, with the number of their gateways. */
+function rivalsOf(answers: Answer[], target: Target): { rival: KadRecord; votes: number }[] {
+  const versions = target.kind === Kind.signed ? answers.flatMap(({ records }) => records) : [];
+  return versions
+    .filter((rival) => versions.some((swap) => breaksCondition(rival, swap)))
+    .map((rival) => ({
+      rival,
+      votes: versions.filter((version) => versionOrder(version, rival) === 0).length,
+    }));
 }
 
 function countVotes(answers: Answer[]): { confirmed: number; complete: number } {

@@ -1,12 +1,12 @@
 /** Writes through all gateways. A write succeeds once a majority has acknowledged it. */
 
 import { backoff, sleep } from "../async.js";
-import { toHex } from "../bytes.js";
+import { min, toHex } from "../bytes.js";
 import { KadError } from "../error.js";
 import { RecordError } from "../record/error.js";
 import { isTyped, Kind, type KadRecord } from "../record/layout.js";
 import { precedence } from "../record/precedence.js";
-import type { Options, Stored } from "../results.js";
+import { horizonOf, type Options, type Stored } from "../results.js";
 import { MAX_CLOCK_SKEW, toDate, unixNow } from "../time.js";
 import type { Target } from "./answer.js";
 import { checkOffset } from "./clock.js";
@@ -23,7 +23,7 @@ import {
 import { read } from "./read.js";
 
 /** The time for slower gateways to finish a write after it has returned. */
-const LINGER_MS = 5000;
+export const LINGER_MS = 5000;
 const MAX_OUTBIDS = 8;
 const MAX_OUTBID_PAUSE_MS = 2000;
 
@@ -63,16 +63,18 @@ async function writeLocked(context: Context, plan: Write, deadline: Deadline): P
     }
 
     const { answers, failures } = await gather<void>(context.gateways, deadline, {
-      ask: (exchange) =>
-        deliver(exchange, { record, expected, type: target.type }, context.network),
+      ask: (exchange) => deliver(exchange, { record, type: target.type }, context.network),
       judge: (tally) => judge(tally, context.majority),
       lingerMs: LINGER_MS,
     });
     if (answers.length >= context.majority) {
+      // Holders store a client's record for at most the maximum TTL, whatever its horizon is.
+      const end = record.hasHorizon ? min(record.end, now + context.network.maxTtl) : record.end;
       return {
         key: toHex(record.key),
         version: record.version,
-        expires: toDate(record.end),
+        expires: toDate(end),
+        horizon: horizonOf(record),
         gateways: answers.length,
       };
     }
@@ -120,14 +122,16 @@ async function readPrevious(
   }
 
   // Holders refuse only later versions, so they would accept an expected version that never existed.
+  // A marker counts as no record, but a writer that has read it in time may also expect its version.
   const [previous] = found.records;
-  const version = previous?.version ?? 0n;
-  if (expected !== undefined && expected !== version) {
-    const actual = previous?.isTombstone
+  const current = previous && previous.expiry > unixNow() ? previous : undefined;
+  const version = current?.version ?? 0n;
+  if (expected !== undefined && expected !== version && expected !== previous?.version) {
+    const actual = current?.isTombstone
       ? `but the record was deleted in version ${version}`
       : `found ${version}`;
     // A read of a deleted record returns null, so only this error reveals the version.
-    const hint = previous?.isTombstone ? "pass `error.version` as `expected`" : undefined;
+    const hint = current?.isTombstone ? "pass `error.version` as `expected`" : undefined;
     throw new KadError("precondition_failed", `expected version ${expected}, ${actual}`, {
       version,
       hint,

@@ -5,13 +5,15 @@ import { KadError } from "../error.js";
 import { hash } from "../hash.js";
 import type { Keypair } from "../keypair.js";
 import type { Network } from "../network.js";
+import { MAX_HORIZON } from "../time.js";
 import {
+  CONDITION_BYTES,
+  Flag,
   Kind,
   LAYOUT_VERSION,
   layoutOf,
   parseRecord,
   slotOf,
-  TOMBSTONE,
   type KadRecord,
 } from "./layout.js";
 import { runCheck, type RecordType } from "./type.js";
@@ -24,6 +26,9 @@ interface Draft extends Pick<KadRecord, "kind" | "name" | "version" | "issued" |
   value: Uint8Array | null;
   /** Present only in a pair. */
   end?: bigint;
+  /** Only a signed record can have a horizon or a condition. */
+  hasHorizon?: boolean;
+  condition?: bigint;
 }
 
 export function checkName(kind: number, name: Data): Uint8Array {
@@ -55,10 +60,19 @@ export function checkTtl(
   }
   if (ttl > network.maxTtl) {
     throw new KadError("network_limit", `the TTL exceeds the maximum of ${network.maxTtl} s`, {
-      hint: "give `ttl` in seconds, and write the record again before it expires",
+      hint: "give `ttl` in seconds, and write the record again before it expires; a signed record can have a `horizon` instead",
     });
   }
   return toInteger(ttl, "ttl", 1n, network.maxTtl);
+}
+
+export function checkHorizon(horizon: number): bigint {
+  if (horizon > MAX_HORIZON) {
+    throw new KadError("network_limit", `the horizon exceeds the maximum of ${MAX_HORIZON} s`, {
+      hint: "give `horizon` in seconds from now, up to 10 years",
+    });
+  }
+  return toInteger(horizon, "horizon", 1n, MAX_HORIZON);
 }
 
 /** At least the clock in microseconds, so that versions do not start again after an expiry. */
@@ -79,12 +93,20 @@ export async function buildSigned(
   keypair: Keypair,
   network: Network,
 ): Promise<KadRecord> {
-  const { kind, name, value } = draft;
+  const { kind, name, value, condition } = draft;
   const numbers = [draft.version, draft.issued, draft.expiry];
   if (draft.end !== undefined) {
     numbers.push(draft.end);
   }
-  const unsigned = encode(kind, keypair.publicKey, numbers, name, value);
+  const flags =
+    (value ? 0 : Flag.tombstone) |
+    (draft.hasHorizon ? Flag.horizon : 0) |
+    (condition === undefined ? 0 : Flag.conditional);
+  const unsigned = concat(
+    encodeHeader(kind, flags, keypair.publicKey, numbers, name),
+    value ?? new Uint8Array(),
+    condition === undefined ? new Uint8Array() : toBigEndian(condition, CONDITION_BYTES),
+  );
 
   const { key } = slotOf(kind, keypair.publicKey, name);
   const signature = await keypair.sign(hash("recordSignature", network.digest, key, unsigned));
@@ -105,23 +127,25 @@ export async function buildTyped(
     });
   }
 
-  const expiry = min(checked.expiry, now + network.maxTtl);
-  return parseRecord(encode(type.id, checked.subkey, [checked.version, expiry], name, value));
+  const expiry = type.hasHorizon ? checked.expiry : min(checked.expiry, now + network.maxTtl);
+  const flags = (checked.isDeletion ? Flag.tombstone : 0) | (type.hasHorizon ? Flag.horizon : 0);
+  const header = encodeHeader(type.id, flags, checked.subkey, [checked.version, expiry], name);
+  return parseRecord(concat(header, value));
 }
 
-function encode(
+/** The bytes of a record before its value. */
+function encodeHeader(
   kind: number,
+  flags: number,
   authorOrSubkey: Uint8Array,
   numbers: bigint[],
   name: Uint8Array,
-  value: Uint8Array | null,
 ): Uint8Array {
   return concat(
-    Uint8Array.of(LAYOUT_VERSION, kind, value ? 0 : TOMBSTONE),
+    Uint8Array.of(LAYOUT_VERSION, kind, flags),
     authorOrSubkey,
     ...numbers.map((number) => toBigEndian(number, 8)),
     toBigEndian(name.length, layoutOf(kind).lengthField),
     name,
-    value ?? new Uint8Array(),
   );
 }

@@ -2,7 +2,6 @@
 
 import { fromBigEndian, KEY_BYTES } from "../bytes.js";
 import { chosenKey, hash, signedKey } from "../hash.js";
-import { NEVER } from "../time.js";
 import { Reader } from "../wire/bincode.js";
 import { RecordError } from "./error.js";
 
@@ -11,9 +10,9 @@ export const MIN_TYPE_ID = 16;
 export const MAX_TYPE_ID = 239;
 
 export const LAYOUT_VERSION = 1;
-export const TOMBSTONE = 1;
-/** Marks a signed record that never expires, and whose field `expiry` has the end of its value. */
-const KEPT = 2;
+export const Flag = { tombstone: 1, horizon: 2, conditional: 4 } as const;
+export const CONDITION_BYTES = 8;
+export const MAX_INSTANCE = 64;
 export const SIGNATURE_BYTES = 64;
 export const NO_SUBKEY = new Uint8Array(KEY_BYTES);
 
@@ -29,39 +28,56 @@ export interface KadRecord {
   subkey: Uint8Array;
   /** The public key of the owner, provider or writer. */
   author: Uint8Array;
-  /** The salt or the chosen key, from which `key` is derived. */
+  /** The salt, the chosen key, or the key and the instance of a provider. */
   name: Uint8Array;
+  /** Empty in a tombstone, except that a typed record keeps the proof of its deletion. */
   value: Uint8Array;
   isTombstone: boolean;
   version: bigint;
   issued: bigint;
-  /** When holders drop the record. */
+  /** When the record ceases to be valid, as its bytes say. */
   expiry: bigint;
-  /** When readers stop getting the value. Holders may keep a pair or a signed record for longer. */
+  /** When readers stop getting the value. Only a pair can end before its expiry. */
   end: bigint;
+  /**
+   * Until when the record hides older versions: its expiry, or a later time that is not signed.
+   * Between the two times, the record is a _marker_.
+   */
+  hidesUntil: bigint;
+  /** Whether the expiry is a horizon, which the maximum TTL does not limit. */
+  hasHorizon: boolean;
+  /** The expected version of a compare-and-swap. */
+  condition?: bigint;
 }
 
-/** The sizes in a kind of record, in bytes. */
+/** The sizes in a kind of record in bytes, and the flags that it may have. */
 interface Layout {
   lengthField: number;
   minName: number;
   maxName: number;
   maxValue: number;
+  flags: number;
 }
 
 export function layoutOf(kind: number): Layout {
+  const { tombstone, horizon, conditional } = Flag;
   switch (kind) {
     case Kind.immutable:
-      return { lengthField: 0, minName: 0, maxName: 0, maxValue: 262144 };
-    case Kind.signed:
-      return { lengthField: 1, minName: 0, maxName: 64, maxValue: 65536 };
-    case Kind.provider:
-      return { lengthField: 1, minName: KEY_BYTES, maxName: KEY_BYTES, maxValue: 1024 };
+      return { lengthField: 0, minName: 0, maxName: 0, maxValue: 262144, flags: 0 };
+    case Kind.signed: {
+      const flags = tombstone | horizon | conditional;
+      return { lengthField: 1, minName: 0, maxName: 64, maxValue: 65536, flags };
+    }
+    case Kind.provider: {
+      const maxName = KEY_BYTES + MAX_INSTANCE;
+      return { lengthField: 1, minName: KEY_BYTES, maxName, maxValue: 1024, flags: tombstone };
+    }
     case Kind.pair:
-      return { lengthField: 2, minName: 1, maxName: 1024, maxValue: 65536 };
+      return { lengthField: 2, minName: 1, maxName: 1024, maxValue: 65536, flags: tombstone };
   }
   if (isTyped(kind)) {
-    return { lengthField: 2, minName: 1, maxName: 1024, maxValue: 131072 };
+    const flags = tombstone | horizon;
+    return { lengthField: 2, minName: 1, maxName: 1024, maxValue: 131072, flags };
   }
   throw new RecordError("unknown_kind");
 }
@@ -119,6 +135,8 @@ function parseImmutable(reader: Reader, expiry: bigint): Fields {
     issued: 0n,
     expiry,
     end: expiry,
+    hidesUntil: expiry,
+    hasHorizon: false,
   };
 }
 
@@ -130,23 +148,36 @@ function parseMutable(reader: Reader, kind: number, layout: Layout): Fields {
   const authorOrSubkey = reader.take(KEY_BYTES);
   const version = readU64();
   const issued = isSigned ? readU64() : 0n;
-  const expiryField = readU64();
-  const end = kind === Kind.pair ? readU64() : expiryField;
-  const isKept = flags === KEPT && kind === Kind.signed && end !== NEVER;
-  const expiry = isKept ? NEVER : expiryField;
+  const expiry = readU64();
+  const end = kind === Kind.pair ? readU64() : expiry;
   const nameLength = Number(fromBigEndian(reader.take(layout.lengthField)));
   const name = reader.take(nameLength);
-  const value = reader.take(reader.remaining - (isSigned ? SIGNATURE_BYTES : 0));
+  reader.require(nameLength >= layout.minName && nameLength <= layout.maxName);
+  reader.require((flags & ~layout.flags) === 0);
 
-  const isTombstone = flags === TOMBSTONE && isSigned && value.length === 0;
-  const hasValidFlags = flags === 0 || isTombstone || isKept;
-  if (!hasValidFlags || nameLength < layout.minName || nameLength > layout.maxName) {
-    throw new RecordError("malformed");
-  }
+  const isConditional = (flags & Flag.conditional) !== 0;
+  const trailer = (isConditional ? CONDITION_BYTES : 0) + (isSigned ? SIGNATURE_BYTES : 0);
+  const value = reader.take(reader.remaining - trailer);
+  const condition = isConditional ? readU64() : undefined;
+  reader.require(condition === undefined || condition < version);
 
-  const slot = slotOf(kind, authorOrSubkey, name);
-  const author = isSigned ? authorOrSubkey : EMPTY;
-  return { ...slot, author, name, value, isTombstone, version, issued, expiry, end };
+  const isTombstone = (flags & Flag.tombstone) !== 0;
+  reader.require(!isTombstone || !isSigned || value.length === 0);
+
+  return {
+    ...slotOf(kind, authorOrSubkey, name),
+    author: isSigned ? authorOrSubkey : EMPTY,
+    name,
+    value,
+    isTombstone,
+    version,
+    issued,
+    expiry,
+    end,
+    hidesUntil: expiry,
+    hasHorizon: (flags & Flag.horizon) !== 0,
+    condition,
+  };
 }
 
 /** Derives the key and the subkey of any record except an immutable value. */
@@ -158,8 +189,10 @@ export function slotOf(
   switch (kind) {
     case Kind.signed:
       return { key: signedKey(hash("nodeId", authorOrSubkey), name), subkey: NO_SUBKEY };
-    case Kind.provider:
-      return { key: name, subkey: hash("nodeId", authorOrSubkey) };
+    case Kind.provider: {
+      const subkey = signedKey(hash("nodeId", authorOrSubkey), name.subarray(KEY_BYTES));
+      return { key: name.subarray(0, KEY_BYTES), subkey };
+    }
     case Kind.pair:
       return { key: chosenKey(name), subkey: NO_SUBKEY };
     default:

@@ -1,6 +1,6 @@
 /** The order of the versions of a record. */
 
-import { compare, toHex } from "../bytes.js";
+import { compare, max, toHex } from "../bytes.js";
 import type { KadRecord } from "./layout.js";
 
 /** Orders records without their dates, so a republication equals the original. */
@@ -15,7 +15,22 @@ export function versionOrder(a: KadRecord, b: KadRecord): number {
 
 /** Positive if `a` replaces `b`. */
 export function precedence(a: KadRecord, b: KadRecord): number {
-  return versionOrder(a, b) || Number(a.expiry - b.expiry) || Number(a.end - b.end);
+  return (
+    versionOrder(a, b) ||
+    Number(a.expiry - b.expiry) ||
+    Number(a.end - b.end) ||
+    Number(a.hasHorizon) - Number(b.hasHorizon)
+  );
+}
+
+/** Whether the signed condition of `swap` rules out `rival`, which `swap` would otherwise replace. */
+export function breaksCondition(rival: KadRecord, swap: KadRecord): boolean {
+  if (swap.condition === undefined || rival.version <= swap.condition) {
+    return false;
+  }
+  // A swap that expects no record may follow a marker.
+  const followsMarker = swap.condition === 0n && rival.expiry <= swap.issued;
+  return !followsMarker && versionOrder(rival, swap) < 0;
 }
 
 /** The record of greatest precedence for each subkey of one key. */
@@ -28,18 +43,26 @@ export class RecordSet {
     return this.#bytes;
   }
 
+  get(subkey: Uint8Array): KadRecord | undefined {
+    return this.#records.get(toHex(subkey));
+  }
+
   /** Whether `add` would keep the record. */
   isNewer(record: KadRecord): boolean {
-    const held = this.#records.get(toHex(record.subkey));
+    const held = this.get(record.subkey);
     return !held || precedence(record, held) > 0;
   }
 
+  /** A successor hides older versions for at least as long as its predecessor could return. */
   add(record: KadRecord): void {
-    if (this.isNewer(record)) {
-      const subkey = toHex(record.subkey);
-      this.#bytes += record.bytes.length - (this.#records.get(subkey)?.bytes.length ?? 0);
-      this.#records.set(subkey, record);
+    const held = this.get(record.subkey);
+    if (held && precedence(record, held) < 0) {
+      return;
     }
+
+    const hidesUntil = max(record.hidesUntil, held?.hidesUntil ?? 0n);
+    this.#bytes += record.bytes.length - (held?.bytes.length ?? 0);
+    this.#records.set(toHex(record.subkey), { ...record, hidesUntil });
   }
 
   removeWhere(predicate: (record: KadRecord) => boolean): void {

@@ -10,6 +10,11 @@ export interface RecordType {
   /** The number of the type, from 16 to 239. */
   id: number;
   /**
+   * Whether the expiry of a record is a horizon, which the maximum TTL does not limit. It must equal
+   * `HAS_HORIZON` of the nodes' type. Default: false.
+   */
+  hasHorizon?: boolean;
+  /**
    * Validates a record, and throws if it is invalid. It must be a pure function of its arguments.
    *
    * @param now - Seconds since 1970.
@@ -29,6 +34,8 @@ export interface Checked {
   version?: bigint;
   /** Seconds since 1970. */
   expiry: number | bigint;
+  /** Whether the value authorises the deletion of its subkey, up to its version. Default: false. */
+  isDeletion?: boolean;
 }
 
 /** Runs the check of a type, and validates its result. */
@@ -37,7 +44,7 @@ export async function runCheck(
   key: Uint8Array,
   value: Uint8Array,
   now: bigint,
-): Promise<{ subkey: Uint8Array; version: bigint; expiry: bigint }> {
+): Promise<{ subkey: Uint8Array; version: bigint; expiry: bigint; isDeletion: boolean }> {
   let checked: Checked;
   try {
     // Copies begin at offset 0 of their buffers, as `new DataView(value.buffer)` assumes.
@@ -60,7 +67,8 @@ export async function runCheck(
       throw new KadError("invalid_request", "the subkey must be a Uint8Array of 32 bytes");
     }
     const version = toInteger(checked.version ?? 0n, "the version");
-    return { subkey, version, expiry: toInteger(checked.expiry, "the expiry") };
+    const expiry = toInteger(checked.expiry, "the expiry");
+    return { subkey, version, expiry, isDeletion: Boolean(checked.isDeletion) };
   } catch (cause) {
     throw new RecordError("invalid", { cause });
   }

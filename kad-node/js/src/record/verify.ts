@@ -1,16 +1,36 @@
 /** The verification of records, step by step as in `Record::verify` of kad-core. */
 
-import { equal, max } from "../bytes.js";
+import { equal, max, min } from "../bytes.js";
 import { verifyStrict } from "../ed25519.js";
 import { hash } from "../hash.js";
 import type { Network } from "../network.js";
-import { CLOCK_TOLERANCE, MAX_CLOCK_SKEW, NEVER } from "../time.js";
+import { CLOCK_TOLERANCE, MAX_CLOCK_SKEW, MAX_HORIZON, NEVER } from "../time.js";
 import { RecordError } from "./error.js";
-import { isTyped, Kind, SIGNATURE_BYTES, type KadRecord } from "./layout.js";
+import { CONDITION_BYTES, isTyped, Kind, SIGNATURE_BYTES, type KadRecord } from "./layout.js";
 import { runCheck, type RecordType } from "./type.js";
 
-/** The bytes by which a record may exceed the network's largest value. */
+/** The bytes by which a record may exceed the network's largest value, besides a condition. */
 const MAX_OVERHEAD = 188;
+
+/**
+ * Applies a gateway's claim that the holders keep a record for `remaining` more seconds. Any gateway
+ * can claim a marker, so the claim ends when no version that the record has replaced can be valid.
+ */
+export function withRemaining(
+  record: KadRecord,
+  remaining: bigint,
+  network: Network,
+  now: bigint,
+  type?: RecordType,
+): KadRecord {
+  // The remaining TTL of an immutable value is ignored, or a gateway could end the value early.
+  if (remaining === 0n || record.kind === Kind.immutable) {
+    return record;
+  }
+  const mayHideHorizon = record.kind === Kind.signed || type?.hasHorizon;
+  const latest = mayHideHorizon ? NEVER : record.expiry + network.maxTtl + 2n * MAX_CLOCK_SKEW;
+  return { ...record, hidesUntil: max(record.expiry, min(now + remaining, latest)) };
+}
 
 /** Throws a `RecordError` unless the record is valid. `type` is the type of a typed record. */
 export async function verify(
@@ -22,13 +42,11 @@ export async function verify(
   if (isTyped(record.kind) && !type) {
     throw new RecordError("unknown_kind");
   }
-  if (
-    record.value.length > network.maxValue ||
-    record.bytes.length > network.maxValue + MAX_OVERHEAD
-  ) {
+  const overhead = MAX_OVERHEAD + (record.condition === undefined ? 0 : CONDITION_BYTES);
+  if (record.value.length > network.maxValue || record.bytes.length > network.maxValue + overhead) {
     throw new RecordError("too_large");
   }
-  if (record.expiry <= now) {
+  if (record.hidesUntil <= now) {
     throw new RecordError("expired");
   }
 
@@ -47,10 +65,10 @@ export function showsWrongClock(record: KadRecord, error: RecordError, now: bigi
     case "from_the_future":
       return true;
     case "expired":
-      return record.expiry + CLOCK_TOLERANCE < now;
+      return record.hidesUntil + CLOCK_TOLERANCE < now;
     case "bad_ttl":
       // A typed record has no date of issue, so it seems to last too long.
-      return isTyped(record.kind);
+      return isTyped(record.kind) && !record.hasHorizon;
     default:
       return false;
   }
@@ -86,6 +104,11 @@ function hasValidTtl(record: KadRecord, maxTtl: bigint, latest: bigint): boolean
     const isWithin = (time: bigint, limit: bigint) => time <= limit || time === NEVER;
     return end <= expiry && isWithin(end, longest) && isWithin(expiry, latest + maxTtl);
   }
+  if (record.hasHorizon) {
+    const earliest = record.isTombstone ? longest : issued;
+    // A record that never ends may have any `issued`, so that date would not limit its horizon.
+    return end !== NEVER && earliest <= end && end <= issued + MAX_HORIZON;
+  }
   if (record.kind === Kind.signed && end === NEVER) {
     return true;
   }
@@ -101,19 +124,27 @@ async function verifyTyped(
   now: bigint,
   type: RecordType,
 ): Promise<void> {
-  const latest = now + MAX_CLOCK_SKEW;
-  if (record.expiry > latest + network.maxTtl) {
+  const isAllowed = record.hasHorizon
+    ? type.hasHorizon
+    : record.expiry <= now + MAX_CLOCK_SKEW + network.maxTtl;
+  if (!isAllowed) {
     throw new RecordError("bad_ttl");
   }
 
-  const checked = await runCheck(type, record.name, record.value, now);
-  if (!equal(checked.subkey, record.subkey) || checked.version !== record.version) {
+  // A marker has to be valid in its last second.
+  const time = min(now, max(record.expiry - 1n, 0n));
+  const checked = await runCheck(type, record.name, record.value, time);
+  if (
+    !equal(checked.subkey, record.subkey) ||
+    checked.version !== record.version ||
+    checked.isDeletion !== record.isTombstone
+  ) {
     throw new RecordError("malformed");
   }
 
   // The type may derive the expiry from the time, and the writer's clock may be ahead.
   if (record.expiry > checked.expiry) {
-    const later = await runCheck(type, record.name, record.value, latest);
+    const later = await runCheck(type, record.name, record.value, time + MAX_CLOCK_SKEW);
     if (record.expiry > later.expiry) {
       throw new RecordError("bad_ttl");
     }

@@ -4,7 +4,7 @@ import { equal } from "../bytes.js";
 import type { ErrorCode } from "../error.js";
 import type { Convert } from "../quorum/read.js";
 import { isLive, Kind, type KadRecord } from "../record/layout.js";
-import { versionOrder } from "../record/precedence.js";
+import { breaksCondition, versionOrder } from "../record/precedence.js";
 import type { Change, ListChange, Listing } from "../results.js";
 import { unixNow } from "../time.js";
 import type { Subscription } from "./subscription.js";
@@ -18,16 +18,20 @@ export function reportChanges<T>(convert: Convert<T>): Reporter<Change<T>> {
   let reportedError: ErrorCode | undefined;
 
   function changeTo(record: KadRecord, isConfirmed: boolean): Change<T> | undefined {
-    const isNew = !reported || versionOrder(record, reported) > 0;
+    // A smaller version is new if it has overruled a swap.
+    const isNew =
+      !reported || versionOrder(record, reported) > 0 || breaksCondition(record, reported);
+    const now = unixNow();
     const hadValue = hasValue;
     reported = record;
-    hasValue = isLive(record, unixNow());
+    hasValue = isLive(record, now);
 
     // A republication is a change only if the value had expired.
     if (hasValue && (isNew || !hadValue)) {
       return { type: "written", record: convert(record, isConfirmed) };
     }
-    if (record.isTombstone && isNew) {
+    // A marker counts as no record, so it can only end a value that was reported.
+    if (record.isTombstone && isNew && (hadValue || record.expiry > now)) {
       return { type: "deleted", version: record.version };
     }
     if (hadValue && !hasValue) {

@@ -6,7 +6,7 @@ import { MAX_LIST_BYTES, type Target } from "../quorum/answer.js";
 import type { Context } from "../quorum/context.js";
 import { read } from "../quorum/read.js";
 import { hasSubkeys, type KadRecord } from "../record/layout.js";
-import { RecordSet } from "../record/precedence.js";
+import { breaksCondition, RecordSet } from "../record/precedence.js";
 import { verify } from "../record/verify.js";
 import type { ReadOptions } from "../results.js";
 import { unixNow } from "../time.js";
@@ -36,6 +36,8 @@ export class Subscription {
   #isReading = false;
   /** Whether a pushed record needs a read to decide between a faulty gateway and a wrong clock. */
   #needsRead = false;
+  /** Whether a read has to decide between a swap and a version that breaks its condition. */
+  #isDisputed = false;
   #lastRead = { time: 0, wasDown: false };
   #failedReads = 0;
   #readInterval = READ_INTERVAL_MS;
@@ -56,7 +58,7 @@ export class Subscription {
 
   /** Adds an unverified record from a WATCH answer, and throws if the record is invalid. */
   async receive(record: KadRecord): Promise<void> {
-    if (!this.records.isNewer(record)) {
+    if (!this.records.isNewer(record) && !this.#isRival(record)) {
       return;
     }
 
@@ -68,6 +70,10 @@ export class Subscription {
       throw error;
     }
     this.#needsRead ||= record.end <= now;
+    if (this.#isRival(record)) {
+      this.#isDisputed = true;
+      return;
+    }
 
     if (this.records.bytes < MAX_LIST_BYTES) {
       this.records.add(record);
@@ -77,12 +83,18 @@ export class Subscription {
     this.#notify();
   }
 
+  /** Whether this record or the held record breaks the condition of the other. */
+  #isRival(record: KadRecord): boolean {
+    const held = this.records.get(record.subkey);
+    return held !== undefined && (breaksCondition(held, record) || breaksCondition(record, held));
+  }
+
   /** Notices expiries, and starts a read if one is due. */
   tick(health: Health): void {
     // A single record stays after its expiry, so that no older version is ever reported.
     if (hasSubkeys(this.target.kind)) {
       const now = unixNow();
-      this.records.removeWhere((record) => record.expiry <= now);
+      this.records.removeWhere((record) => record.hidesUntil <= now);
     }
     this.#notify();
 
@@ -95,7 +107,8 @@ export class Subscription {
     const elapsed = performance.now() - this.#lastRead.time;
 
     // The read reports an outage, or its end, to the application.
-    if ((health === "down") !== this.#lastRead.wasDown) {
+    const hasHealthChanged = (health === "down") !== this.#lastRead.wasDown;
+    if (hasHealthChanged || (this.#isDisputed && !this.error)) {
       return elapsed >= MIN_READ_INTERVAL_MS;
     }
     const isCurrent = health === "live" && this.isComplete && !this.error && !this.#needsRead;
@@ -106,6 +119,7 @@ export class Subscription {
   async refresh(isDown: boolean): Promise<void> {
     this.#isReading = true;
     this.#needsRead = false;
+    this.#isDisputed = false;
 
     try {
       const deadline = this.#context.deadline({ signal: this.#signal });
@@ -117,6 +131,11 @@ export class Subscription {
       // Any peer can add to a list, so a list that has reached the limit starts again.
       if (this.records.bytes >= MAX_LIST_BYTES) {
         this.records.removeWhere(() => true);
+      }
+      // A swap has lost if a confirmed read finds a version that breaks its condition.
+      const [newest] = found.records;
+      if (newest && !found.error) {
+        this.records.removeWhere((held) => breaksCondition(newest, held));
       }
       found.records.forEach((record) => this.records.add(record));
       this.isReady = true;

@@ -34,6 +34,8 @@ const NO_EXTENSIONS = Uint8Array.of(0);
 
 /** An encoded request, with the decoder of its answer. */
 export interface Request<T> {
+  /** Set in a request to keep a record, which has its own route and no frame. */
+  keep?: { key: string; parameters: string };
   frame: Uint8Array;
   decode(answer: Uint8Array): T;
 }
@@ -49,8 +51,15 @@ export function filterId({ kind, key }: Filter): string {
   return `${kind}/${toHex(key)}`;
 }
 
+/** A record in an answer. */
+export interface Replica {
+  bytes: Uint8Array;
+  /** The seconds until its holders drop it; 0 if they do that when its bytes say. Not signed. */
+  remaining: bigint;
+}
+
 export interface Page {
-  found: Uint8Array[];
+  found: Replica[];
   next: Uint8Array | undefined;
   isConfirmed: boolean;
   isComplete: boolean;
@@ -90,9 +99,8 @@ export function findValue({ kind, key }: Filter, after?: Uint8Array): Request<Pa
   return request(FIND_VALUE, body, (reader, flags) => {
     const found = reader.list(MAX_RECORDS, () => {
       reader.require(reader.byte() === RECORD);
-      // Skip the remaining TTL of an immutable value, which is not signed.
-      reader.integer();
-      return reader.bytes();
+      const remaining = reader.integer();
+      return { remaining, bytes: reader.bytes() };
     });
     const next = reader.option(() => reader.take(KEY_BYTES));
     skipContacts(reader);
