@@ -29,7 +29,7 @@ use self::tactics::{Tactics, one};
 use self::workload::{Outcomes, Workload, ZERO_BITS};
 use super::operations::drivers::{LATENCY, address, builder};
 use super::quorums::Rule;
-use crate::support::{MINUTE, contact};
+use crate::support::{DAY, MINUTE, contact, pass};
 
 const SUBNET: &str = "66.0.0.0/24";
 
@@ -204,7 +204,33 @@ async fn check_quota(network: &Network, swarm: &Swarm, victim: &Node, seed: u64)
             .await;
     }
     swarm.fill(&contact(victim), 25).await;
+    check_space(network, victim).await;
+}
 
+#[test]
+fn a_subnet_of_keepers_stays_within_its_quota_and_stores_nothing_beyond_the_maximum_ttl() {
+    for seed in 1..=2 {
+        testing::run(seed, async |network| {
+            let builder = || builder().max_storage(MAX_STORAGE);
+            let nodes = start_at(&network, (0..1).map(address), builder).await;
+            let ids = hostile_ids(&mut StdRng::seed_from_u64(seed));
+            let swarm = Swarm::start(&network, &nodes, ids, seed);
+            swarm.fill(&contact(&nodes[0]), 5).await;
+            swarm.keep(&contact(&nodes[0]), 9).await;
+            check_space(&network, &nodes[0]).await;
+
+            pass(&network, 7 * DAY).await;
+            let top = nodes[0].diagnostics().top_subnets().await;
+            let mut senders = top.stored_bytes.iter().chain(&top.passed_on_bytes);
+            assert!(
+                senders.all(|(subnet, _)| subnet.to_string() != SUBNET),
+                "{top:?}"
+            );
+        });
+    }
+}
+
+async fn check_space(network: &Network, victim: &Node) {
     // The subnet has one quota for its writes, and one for the records that it passes on:
     // 38 % of an empty store, and then 19 %.
     let top = victim.diagnostics().top_subnets().await;

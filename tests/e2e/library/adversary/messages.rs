@@ -8,18 +8,18 @@ use kad_core::Verdict;
 use kad_core::protocol::{
     Call, FindValue, Found, MAX_CLOSER, Offered, Request, Response, Space, StoreEntry, Want,
 };
-use kad_core::record::{Announcement, ReplicaClass, Rules, next_key_value, next_version};
+use kad_core::record::{Announcement, ReplicaClass, Rules, Terms, next_key_value, next_version};
 use kad_core::replication::summary::{Difference, Fingerprint, PARTS, Prefix, Segment};
 use kad_core::{Contact, Key, Kind, NetworkKind, NodeId, Record, Subkey, UnixTime};
 use kad_net::wire::watch::{Changes, Filter, Watch};
 use kad_node::testing::Network;
-use kad_node::topic_key;
+use kad_node::{MAX_HORIZON, topic_key};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::tactics::{Contacts, Records, Tactics, call_answers, every_variant, one};
 use crate::library::operations::drivers::KINDS;
-use crate::support::{DAY, keypair};
+use crate::support::{DAY, MINUTE, keypair};
 
 /// The value of the pairs that validators postpone.
 pub(super) const FUTURE_EPOCH: &str = "epoch 999";
@@ -253,6 +253,12 @@ impl Generator {
             .replay()
             .unwrap_or_else(|| self.record(Kind::Immutable, "junk", None));
         let key = replay.key();
+        let expiries = [
+            replay.expiry(),
+            self.network.now() + MINUTE,
+            UnixTime::NEVER,
+        ];
+        let extended = replay.with_expiry(one(&mut self.rng, &expiries));
         let victim = one(&mut self.rng, &self.victims).id;
         let number = one(&mut self.rng, &[None, Some(0), Some(u64::MAX)]);
         let segment = Segment::new(
@@ -274,7 +280,7 @@ impl Generator {
                 want: one(&mut self.rng, &[Want::Record, Want::Digest, Want::Replica]),
             }),
             Request::Store { .. } => Request::Store {
-                entries: vec![StoreEntry::new(replay.clone(), number); 20],
+                entries: vec![StoreEntry::new(extended, number); 20],
                 is_passed_on: self.rng.random(), deployment: None
             },
             Request::Offer { .. } => Request::Offer {
@@ -308,15 +314,35 @@ impl Generator {
         value: Option<&str>,
         is_passed_on: bool,
     ) -> Request {
+        // Half of the signed records have a horizon, and each record asks to be stored for good.
         let record = |number| {
-            self.record(kind, &format!("{batch} {number}"), value)
-                .into()
+            let name = format!("{batch} {number}");
+            match kind {
+                Kind::Immutable => self.record(kind, &name, value),
+                Kind::Signed if number % 2 == 0 => self.with_horizon(&name, value),
+                _ => self.record(kind, &name, value).with_expiry(UnixTime::NEVER),
+            }
+            .into()
         };
         Request::Store {
             entries: (0..32).map(record).collect(),
             is_passed_on,
             deployment: None,
         }
+    }
+
+    /// A signed record with the longest horizon.
+    pub(super) fn with_horizon(&self, name: &str, value: Option<&str>) -> Record {
+        let now = self.network.now();
+        let value = value.map(str::as_bytes);
+        let mut version = next_version(None, name.as_bytes(), value, DAY, &self.rules, now);
+        version.expiry = now + MAX_HORIZON;
+        let terms = Terms {
+            has_horizon: true,
+            condition: None,
+        };
+        let record = Record::signed_with(&keypair(666), &version, terms, &self.rules, now);
+        record.unwrap().with_expiry(UnixTime::NEVER)
     }
 
     fn replay(&mut self) -> Option<Record> {

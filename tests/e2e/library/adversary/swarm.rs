@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use super::messages::{Generator, Peer};
 use super::tactics::{Form, Pace, TRICKLE_TIME, Tactics, one};
 use crate::library::operations::drivers::KINDS;
-use crate::support::{MINUTE, contact};
+use crate::support::{DAY, MINUTE, contact};
 
 /// The first bytes of an answer that trickles, before its duration. [`Trickling`] removes them.
 const TRICKLE: &[u8] = b"trickle";
@@ -158,6 +158,30 @@ impl Swarm {
 
             // The clock gives the next version its number.
             sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Keeps batches of records with a horizon alive for some days, as a keeper does. Each day it sends the
+    /// earlier batches again, through either quota, and adds a batch.
+    pub(super) async fn keep(&self, victim: &Peer, days: usize) {
+        let mut kept = Vec::new();
+        for day in 0..days {
+            kept.extend((0..5).map(|batch| {
+                let generator = self.generator.lock();
+                let record =
+                    |number| generator.with_horizon(&format!("{day} {batch} {number}"), Some("1"));
+                Vec::from_iter((0..32).map(|number| record(number).into()))
+            }));
+            for entries in kept.clone() {
+                let is_passed_on = self.generator.lock().rng.random();
+                let request = Request::Store {
+                    entries,
+                    is_passed_on,
+                    deployment: None,
+                };
+                self.send(victim, &request, false).await;
+            }
+            self.network.suspend(DAY);
         }
     }
 
