@@ -154,7 +154,7 @@ impl Stranger {
             let frame = codec.encode_request(now, true, &request).unwrap();
             let answer = self.transport.request(&contact(node), frame).await.unwrap();
             match codec
-                .decode_response::<SocketAddr>(now, answer.frame)
+                .decode_response::<SocketAddr>(now, answer.frame, &request)
                 .unwrap()
             {
                 Response::Stored { verdicts, .. } => all.extend(verdicts),

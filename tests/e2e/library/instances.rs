@@ -1,6 +1,5 @@
 //! Several instances of a service behind one node announce themselves, and withdraw alone.
 
-use futures::StreamExt as _;
 use kad_node::{Listing, Node, NodeError, Provider, RecordError, testing, topic_key};
 
 use super::quorums::start;

@@ -1,6 +1,6 @@
 //! The condition of a compare-and-swap is signed, so no holder or gateway can strip it.
 
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, TryStreamExt as _};
 use kad_core::Verdict;
 use kad_core::limits::Source;
 use kad_core::record::Terms;

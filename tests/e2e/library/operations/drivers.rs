@@ -305,6 +305,7 @@ impl Endpoints {
                 version: None,
             },
             Kind::Provider => Draft::Provider {
+                instance: Bytes::new(),
                 provider: owner().into(),
                 key: topic_key(name),
                 payload: Some(value),
