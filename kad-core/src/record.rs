@@ -569,7 +569,8 @@ fn check_signed_dates(
             && is_within(raw.valid_until(), latest + rules.max_ttl)
     } else if raw.has_horizon() {
         let earliest = if raw.is_tombstone() { longest } else { issued };
-        (earliest..=issued + MAX_HORIZON).contains(&raw.end())
+        // A record that never ends may have any `issued`, so that date would not limit its horizon.
+        raw.end() != UnixTime::NEVER && (earliest..=issued + MAX_HORIZON).contains(&raw.end())
     } else if raw.kind() == Kind::Signed && raw.end() == UnixTime::NEVER {
         true
     } else if raw.is_tombstone() {
