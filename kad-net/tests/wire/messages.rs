@@ -6,7 +6,7 @@ use kad_core::protocol::{
     Call, CallAnswer, Coverage, FindValue, Found, MAX_CLOSER, MAX_OFFER_HOLDERS,
     MAX_PEER_RECORD_BYTES, MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry, Want,
 };
-use kad_core::record::{MARK_MASK, ReplicaClass};
+use kad_core::record::{MARK_MASK, MAX_HORIZON, ReplicaClass, Terms};
 use kad_core::replication::summary::{
     Difference, Fingerprint, MAX_COMPARED, MAX_MARKS, Prefix, Segment,
 };
@@ -18,7 +18,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::{array, option};
 
-pub(crate) use super::network::{NOW, Sockets, Tags, codec, rules};
+pub(crate) use super::network::{NOW, Notes, Sockets, Tags, codec, rules};
 use super::variants::any_variant;
 
 /// The longest life of a record in the default network.
@@ -81,61 +81,94 @@ fn payload() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![9 => vec(any::<u8>(), 0..300), 1 => vec(any::<u8>(), 600..1024)]
 }
 
-/// A record of a kind, valid at [`NOW`].
+/// A record of a kind that a node holds at [`NOW`]. Its replica may have an expiry of its own, and may
+/// be a marker.
 pub(crate) fn record(kind: Kind) -> BoxedStrategy<Record> {
+    let plain = record_issued_at(kind, NOW);
+    if kind == Kind::Immutable {
+        return plain;
+    }
+
+    let expiry = prop_oneof![
+        3 => seconds().prop_map(|remaining| NOW + remaining),
+        1 => Just(UnixTime::NEVER),
+    ];
+    let records = prop_oneof![plain.clone(), record_issued_at(kind, NOW - LONGEST)];
+    let extended = (records, expiry).prop_map(|(record, expiry)| {
+        Record::verify(record.as_raw().with_expiry(expiry), &rules(), NOW).expect("a valid replica")
+    });
+    prop_oneof![plain, extended].boxed()
+}
+
+/// A record that expires when its bytes say.
+pub(crate) fn record_issued_at(kind: Kind, issued: UnixTime) -> BoxedStrategy<Record> {
+    let horizon = (LONGEST.as_secs()..=MAX_HORIZON.as_secs()).prop_map(Duration::from_secs);
     let parts = (
         payload(),
         seconds(),
-        vec(any::<u8>(), 0..=64),
+        prop_oneof![1 => Just(Vec::new()), 3 => vec(any::<u8>(), 0..=64)],
         any::<u64>(),
         1..4u8,
         any::<bool>(),
         key(),
+        option::of(horizon),
+        option::of(any::<u64>()),
     );
     parts
-        .prop_map(move |(payload, life, salt, version, owner, alive, key)| {
-            let issued = NOW;
-            let value = alive.then_some(payload.as_slice());
-            let expiry = NOW + if alive { life } else { LONGEST };
-            let made = match kind {
-                Kind::Immutable => Record::immutable(&payload, NOW + life, &rules(), NOW),
-                Kind::Signed => {
-                    let draft = SignedVersion {
-                        salt: &salt,
-                        version,
-                        issued,
-                        expiry,
-                        value,
-                    };
-                    Record::signed(&keypair(owner), &draft, &rules(), NOW)
-                }
-                Kind::Provider => {
-                    let announcement = Announcement {
-                        version,
-                        key,
-                        issued,
-                        expiry,
-                        payload: value,
-                    };
-                    Record::provider(&keypair(owner), &announcement, &rules(), NOW)
-                }
-                Kind::KeyValue => {
-                    let draft = KeyValueVersion {
-                        key: &[b"key/", &salt[..]].concat(),
-                        version: version % (NOW.as_secs() * 1_000_000),
-                        issued,
-                        expiry: NOW + LONGEST,
-                        end: NOW + life,
-                        value,
-                    };
-                    Record::key_value(&keypair(owner), &draft, &rules(), NOW)
-                }
-                Kind::Application(id) => {
-                    Record::typed(id, &key.to_bytes(), &payload, &rules(), NOW)
-                }
-            };
-            made.expect("a record within the rules")
-        })
+        .prop_map(
+            move |(payload, life, salt, version, owner, alive, key, horizon, expected)| {
+                let value = alive.then_some(payload.as_slice());
+                let expiry = issued + if alive { life } else { LONGEST };
+                let valid_until = horizon.map_or(expiry, |horizon| issued + horizon);
+                let author = keypair(owner);
+                let made = match kind {
+                    Kind::Immutable => Record::immutable(&payload, issued + life, &rules(), issued),
+                    Kind::Signed => {
+                        let draft = SignedVersion {
+                            salt: &salt,
+                            version,
+                            issued,
+                            expiry: valid_until,
+                            value,
+                        };
+                        let terms = Terms {
+                            has_horizon: horizon.is_some(),
+                            condition: expected.and_then(|expected| expected.checked_rem(version)),
+                        };
+                        Record::signed_with(&author, &draft, terms, &rules(), issued)
+                    }
+                    Kind::Provider => {
+                        let announcement = Announcement {
+                            version,
+                            key,
+                            issued,
+                            expiry,
+                            payload: value,
+                        };
+                        Record::provider_instance(&author, &salt, &announcement, &rules(), issued)
+                    }
+                    Kind::KeyValue => {
+                        let draft = KeyValueVersion {
+                            key: &[b"key/", &salt[..]].concat(),
+                            version: version % (issued.as_secs() * 1_000_000),
+                            issued,
+                            expiry: issued + LONGEST,
+                            end: issued + life,
+                            value,
+                        };
+                        Record::key_value(&author, &draft, &rules(), issued)
+                    }
+                    Kind::Application(Notes::ID) => {
+                        let note = Notes::value(version, valid_until, value.unwrap_or_default());
+                        Record::typed(Notes::ID, &key.to_bytes(), &note, &rules(), issued)
+                    }
+                    Kind::Application(id) => {
+                        Record::typed(id, &key.to_bytes(), &payload, &rules(), issued)
+                    }
+                };
+                made.expect("a record within the rules")
+            },
+        )
         .boxed()
 }
 
@@ -146,6 +179,7 @@ fn kind() -> impl Strategy<Value = Kind> {
         Just(Kind::Provider),
         Just(Kind::KeyValue),
         Just(Kind::Application(Tags::ID)),
+        Just(Kind::Application(Notes::ID)),
     ]
 }
 
@@ -180,11 +214,10 @@ fn find_value() -> impl Strategy<Value = FindValue> {
 }
 
 fn segment() -> impl Strategy<Value = Segment> {
-    (any::<u64>(), 0..=64u8, prop_oneof![0..4u8, 16..240u8]).prop_map(|(bits, length, class)| {
-        Segment::new(
-            ReplicaClass::from_u8(class).expect("the number of a class"),
-            Prefix::new(bits, length),
-        )
+    let class = prop_oneof![0..4u8, 16..240u8];
+    (any::<u128>(), 0..=Segment::MAX_BITS, class).prop_map(|(bits, length, class)| {
+        let class = ReplicaClass::from_u8(class).expect("the number of a class");
+        Segment::of_positions(class, bits, length)
     })
 }
 
@@ -312,8 +345,9 @@ fn verdict() -> impl Strategy<Value = Verdict> {
 
 /// Providers of one key, as a page of an answer holds them.
 fn providers(key: Key) -> impl Strategy<Value = Vec<Found>> {
-    vec((1..=255u8, payload(), seconds()), 0..20).prop_map(move |announced| {
-        let record = |(seed, payload, life): (u8, Vec<u8>, Duration)| {
+    let instance = vec(any::<u8>(), 0..2);
+    vec((1..=8u8, instance, payload(), seconds()), 0..20).prop_map(move |announced| {
+        let record = |(seed, instance, payload, life): (u8, Vec<u8>, Vec<u8>, Duration)| {
             let announcement = Announcement {
                 version: NOW.as_secs(),
                 key,
@@ -321,7 +355,7 @@ fn providers(key: Key) -> impl Strategy<Value = Vec<Found>> {
                 expiry: NOW + life,
                 payload: Some(&payload),
             };
-            Record::provider(&keypair(seed), &announcement, &rules(), NOW)
+            Record::provider_instance(&keypair(seed), &instance, &announcement, &rules(), NOW)
                 .expect("within the rules")
         };
         announced
@@ -404,7 +438,8 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
             )
         },
     );
-    let peer_record = option::of(record(Kind::Signed));
+    // The extension has only the bytes of the record.
+    let peer_record = option::of(record_issued_at(Kind::Signed, NOW));
     let nodes = (key(), peer_record, contacts(family)).prop_map(|(target, peer_record, closer)| {
         let peer_record =
             peer_record.filter(|peer_record| peer_record.as_bytes().len() <= MAX_PEER_RECORD_BYTES);

@@ -53,10 +53,11 @@ pub(crate) fn rules() -> Rules {
     let parameters = Parameters::default();
     let mut rules = Rules::new(NetworkId::new("nautilus", &parameters), &parameters);
     assert!(rules.types.insert(Tags));
+    assert!(rules.types.insert(Notes));
     rules
 }
 
-/// The type of the test vectors: any value is its own subkey, and lasts for a day.
+/// A type of the test vectors: any value is its own subkey, and lasts for a day.
 pub(crate) struct Tags;
 
 impl RecordType for Tags {
@@ -64,6 +65,42 @@ impl RecordType for Tags {
 
     fn check(&self, _: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
         Ok(Checked::until(now + Duration::from_secs(86_400)).subkey(Subkey::of(value)))
+    }
+}
+
+/// The type of the test vectors that has horizons. A value is a version, a horizon and a text. An
+/// empty text is a deletion.
+pub(crate) struct Notes;
+
+impl Notes {
+    pub(crate) fn value(version: u64, horizon: UnixTime, text: &[u8]) -> Vec<u8> {
+        [
+            &version.to_be_bytes(),
+            &horizon.as_secs().to_be_bytes(),
+            text,
+        ]
+        .concat()
+    }
+}
+
+impl RecordType for Notes {
+    const ID: RecordTypeId = RecordTypeId::new(17);
+    const HAS_HORIZON: bool = true;
+
+    fn check(&self, _: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
+        let (version, rest) = value.split_first_chunk().ok_or("no version")?;
+        let (horizon, text) = rest.split_first_chunk().ok_or("no horizon")?;
+        let horizon = UnixTime::from_secs(u64::from_be_bytes(*horizon));
+        if horizon <= now {
+            return Err("the horizon has passed");
+        }
+
+        let checked = Checked::until(horizon).version(u64::from_be_bytes(*version));
+        Ok(if text.is_empty() {
+            checked.deletion()
+        } else {
+            checked
+        })
     }
 }
 

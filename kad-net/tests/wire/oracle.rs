@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use kad_core::protocol::{CallAnswer, FindValue, Found, Rejection, Request, Response, Want};
 use kad_core::replication::summary::{Difference, Fingerprint, Segment};
-use kad_core::{Contact, Kind, Record, RecordError, Verdict};
+use kad_core::{Contact, Kind, Record, RecordError, UnixTime, Verdict};
 use proptest::prelude::*;
 use wincode::config::Configuration;
 
@@ -72,9 +72,13 @@ fn v6(socket: &std::net::SocketAddr) -> V6 {
 }
 
 fn record(record: &Record) -> WireRecord {
-    let remaining = match record.kind() {
-        Kind::Immutable => record.expiry().as_secs() - NOW.as_secs(),
-        Kind::Signed | Kind::Provider | Kind::KeyValue | Kind::Application(_) => 0,
+    let expiry = record.expiry();
+    let remaining = if record.kind() != Kind::Immutable && expiry == record.valid_until() {
+        0
+    } else if expiry == UnixTime::NEVER {
+        u64::MAX
+    } else {
+        expiry.as_secs() - NOW.as_secs()
     };
     (remaining, record.as_bytes().to_vec())
 }

@@ -1,6 +1,8 @@
 //! The test vectors of `docs/reference/protocol.md`: what is printed there is what the codec writes
 //! and reads.
 
+mod refused;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -9,7 +11,7 @@ use kad_core::protocol::{
     Call, CallAnswer, Coverage, FindValue, Found, Offered, Rejection, Request, Response, Space,
     StoreEntry, Want,
 };
-use kad_core::record::{Content, immutable_key, signed_key};
+use kad_core::record::{Content, MAX_HORIZON, Terms, immutable_key, signed_key};
 use kad_core::replication::summary::{Difference, Fingerprint, Prefix, Segment};
 use kad_core::{
     Announcement, Contact, Duration, Key, KeyValueVersion, Kind, NetworkId, NodeId, Parameters,
@@ -21,7 +23,7 @@ use kad_net::nat::observation::NatMapping;
 use kad_net::peer_record::PeerRecord;
 use kad_net::wire::admission::{Introduce, Introduction};
 
-use super::messages::{LONGEST, NOW, Sockets, Tags, codec, keypair, rules};
+use super::messages::{LONGEST, NOW, Notes, Sockets, Tags, codec, keypair, rules};
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -99,6 +101,50 @@ fn signed(salt: &[u8], version: u64, value: Option<&[u8]>) -> Record {
     Record::signed(&keypair(1), &draft, &rules(), NOW).unwrap()
 }
 
+/// A version of the record `blog`, with a horizon or a condition.
+fn blog_with(
+    version: u64,
+    value: Option<&[u8]>,
+    horizon: Option<Duration>,
+    condition: Option<u64>,
+) -> Record {
+    let draft = SignedVersion {
+        salt: b"blog",
+        version,
+        issued: NOW,
+        expiry: NOW + horizon.unwrap_or(LONGEST),
+        value,
+    };
+    let terms = Terms {
+        has_horizon: horizon.is_some(),
+        condition,
+    };
+    Record::signed_with(&keypair(1), &draft, terms, &rules(), NOW).unwrap()
+}
+
+fn with_horizon() -> Record {
+    blog_with(7, Some(b"post"), Some(MAX_HORIZON), None)
+}
+
+fn with_condition() -> Record {
+    blog_with(8, Some(b"edit"), None, Some(7))
+}
+
+/// A version that has ended an hour ago, and that its holder keeps for the maximum TTL.
+fn marker() -> Record {
+    let hour = Duration::from_secs(3600);
+    let issued = NOW - 2 * hour;
+    let draft = SignedVersion {
+        salt: b"blog",
+        version: 8,
+        issued,
+        expiry: NOW - hour,
+        value: Some(b"edit"),
+    };
+    let ended = Record::signed(&keypair(1), &draft, &rules(), issued).unwrap();
+    Record::verify(ended.as_raw().with_expiry(NOW + LONGEST), &rules(), NOW).unwrap()
+}
+
 fn immutable() -> Record {
     let day = std::time::Duration::from_secs(86_400);
     Record::immutable(b"hello", NOW + day, &rules(), NOW).unwrap()
@@ -118,6 +164,10 @@ fn file_index() -> Record {
 }
 
 fn provider(payload: Option<&[u8]>) -> Record {
+    provider_instance(b"", payload)
+}
+
+fn provider_instance(instance: &[u8], payload: Option<&[u8]>) -> Record {
     let announcement = Announcement {
         version: MICROS,
         key: immutable_key(Content::PLAIN, b"hello"),
@@ -125,7 +175,7 @@ fn provider(payload: Option<&[u8]>) -> Record {
         expiry: NOW + LONGEST,
         payload,
     };
-    Record::provider(&keypair(2), &announcement, &rules(), NOW).unwrap()
+    Record::provider_instance(&keypair(2), instance, &announcement, &rules(), NOW).unwrap()
 }
 
 fn key_value(version: u64, value: Option<&[u8]>) -> Record {
@@ -142,6 +192,11 @@ fn key_value(version: u64, value: Option<&[u8]>) -> Record {
 
 fn typed() -> Record {
     Record::typed(Tags::ID, b"report", b"draft", &rules(), NOW).unwrap()
+}
+
+fn note(version: u64, text: &[u8]) -> Record {
+    let value = Notes::value(version, NOW + MAX_HORIZON, text);
+    Record::typed(Notes::ID, b"report", &value, &rules(), NOW).unwrap()
 }
 
 fn contact(seed: u8, sockets: &[&str]) -> Contact<Sockets> {
@@ -206,6 +261,24 @@ fn fetch() -> Request {
     Request::Fetch {
         segment: Prefix::ALL.into(),
         marks: vec![immutable().as_raw().mark()],
+    }
+}
+
+/// Asks for `hello` by the first 64 bits of its key and the first 8 bits of its mark.
+fn fetch_in_long_segment() -> Request {
+    let record = immutable();
+    let bits = u128::from(record.key().to_limbs()[0]) << 64 | record.mark() >> 64;
+    Request::Fetch {
+        segment: Segment::of_positions(record.replicas(), bits, 72),
+        marks: vec![record.mark()],
+    }
+}
+
+fn store(record: Record) -> Request {
+    Request::Store {
+        entries: vec![entry(record, None)],
+        is_passed_on: false,
+        deployment: None,
     }
 }
 
@@ -299,6 +372,17 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
         ("offer", false, offer()),
         ("compare", false, compare()),
         ("fetch", false, fetch()),
+        ("fetch, long segment", false, fetch_in_long_segment()),
+        (
+            "store, horizon",
+            false,
+            store(with_horizon().with_expiry(NOW + LONGEST)),
+        ),
+        (
+            "store, never expires",
+            false,
+            store(signed(b"blog", 8, None).with_expiry(UnixTime::NEVER)),
+        ),
         ("space", false, Request::Space),
         (
             "forget",
@@ -441,6 +525,11 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             },
         ),
         (
+            "values, marker",
+            Request::FindValue(find(&blog)),
+            values(vec![Found::Record(marker())], None, Vec::new()),
+        ),
+        (
             "values, none",
             Request::FindValue(find(&blog)),
             values(Vec::new(), None, closer()),
@@ -577,6 +666,10 @@ fn names() -> Vec<(String, String)> {
             hex(&Subkey::of(b"draft").to_bytes()),
         ),
         (
+            "subkey of node id 2 and instance eu".to_owned(),
+            hex(&provider_instance(b"eu", None).subkey().to_bytes()),
+        ),
+        (
             "value of a peer record".to_owned(),
             hex(&peer_record_value()),
         ),
@@ -600,6 +693,22 @@ fn records() -> Vec<(&'static str, Record)> {
         ("record, key-value pair", key_value(MICROS, Some(b"Paris"))),
         ("record, key-value tombstone", key_value(MICROS + 1, None)),
         ("record, typed", typed()),
+        ("record, signed horizon", with_horizon()),
+        (
+            "record, signed tombstone with horizon",
+            blog_with(8, None, Some(MAX_HORIZON), None),
+        ),
+        ("record, signed condition", with_condition()),
+        (
+            "record, signed with all flags",
+            blog_with(8, None, Some(LONGEST), Some(7)),
+        ),
+        (
+            "record, provider instance",
+            provider_instance(b"eu", Some(b"here")),
+        ),
+        ("record, typed horizon", note(1, b"draft")),
+        ("record, typed tombstone", note(2, b"")),
     ]
 }
 
@@ -707,6 +816,15 @@ fn the_documented_limits_match_the_code() {
                 kad_core::record::MAX_TYPED_VALUE
             ),
         ),
+        (
+            "instance of a provider",
+            format!("{} bytes", kad_core::record::MAX_INSTANCE),
+        ),
+        (
+            "horizon of a signed record",
+            format!("{} s after `issued`", MAX_HORIZON.as_secs()),
+        ),
+        ("prefix of a segment", format!("{} bits", Segment::MAX_BITS)),
         (
             "extensions; their bytes",
             format!(

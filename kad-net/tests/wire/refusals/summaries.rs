@@ -20,7 +20,10 @@ fn prefixes_must_be_canonical_and_each_part_needs_one_difference() {
     // One bit beyond the length, and more bits than there are.
     assert_eq!(compare(&[8], 3), Err(DecodeError::BadPrefix));
     assert_eq!(compare(&[1], 0), Err(DecodeError::BadPrefix));
-    assert_eq!(compare(&[0], 65), Err(DecodeError::BadPrefix));
+    assert_eq!(compare(&[0], 129), Err(DecodeError::BadPrefix));
+    let all_ones = [&[254][..], &[0xff; 16]].concat();
+    assert!(compare(&all_ones, 128).is_ok());
+    assert_eq!(compare(&all_ones, 127), Err(DecodeError::BadPrefix));
     let asked = Request::Compare {
         parts: vec![(Prefix::ALL.into(), Fingerprint::default()); 2],
     };
