@@ -24,6 +24,8 @@ ALPHA = 3
 SPARE = 4
 # No node may store a provider list as long as this number of pages.
 MAX_PAGES = 64
+FULL_PAGE_BYTES = 64 * 1024
+IMMUTABLE_TTL = 86400
 # A record is at one of the first 2 k nodes of its order.
 REACH = 2
 ACKNOWLEDGEMENTS = (Verdict.STORED, Verdict.UNCHANGED, Verdict.UNCHECKED)
@@ -260,10 +262,21 @@ class Client:
         return await files.read(key, self.get_immutable, self.network)
 
     async def get_mutable(self, owner: bytes, salt: bytes, min_version: int = 0) -> SignedRecord | None:
-        """The greatest version that the first holders have; it may be a tombstone."""
+        """The version that prevails at the first holders; it may be a tombstone or a marker."""
         question = FindValue(records.signed_key(owner, salt), RecordKind.SIGNED, min_version=min_version)
-        found = await self._gather_records(question)
-        return max(found, key=lambda record: record.rank, default=None)
+        answers = await self._gather_answers(question)
+        found = [record for answer in answers.values() for record in answer]
+        newest = max(found, key=lambda record: record.rank, default=None)
+        if newest is None or not self.is_open:
+            return newest
+
+        # A swap loses against a version that breaks its condition, if a majority of the holders has that version.
+        rivals = [record for record in found if records.breaks_condition(record, newest)]
+        for rival in sorted(rivals, key=lambda record: record.rank, reverse=True):
+            votes = sum(other.version_rank == rival.version_rank for other in rivals)
+            if 2 * votes > min(len(answers), self.network.k):
+                return rival
+        return newest
 
     async def get_pair(self, name: bytes) -> Pair | None:
         """The greatest version of a key-value pair; it may be a tombstone, or have ended."""
@@ -271,7 +284,7 @@ class Client:
         return max(found, key=lambda record: record.rank, default=None)
 
     async def providers(self, key: bytes) -> dict[bytes, Provider]:
-        """The providers of a key that were not withdrawn, by their node ids."""
+        """The providers of a key that are live, by their subkeys. Without an instance, that is the node id."""
         newest: dict[bytes, Provider] = {}
         # A random start avoids a bias towards the providers with the smallest ids.
         start = secrets.token_bytes(32)
@@ -284,9 +297,9 @@ class Client:
                 found, values = await self.find_at(contact, FindValue(key, RecordKind.PROVIDER, after=after))
                 contacts += values.contacts
                 for record in found:
-                    held = newest.get(records.node_id(record.provider))
+                    held = newest.get(record.subkey)
                     if held is None or record.rank > held.rank:
-                        newest[records.node_id(record.provider)] = record
+                        newest[record.subkey] = record
                 # Stops once the pages have wrapped around.
                 if values.next is None or values.next == start or (after != start and turn(values.next) <= turn(after)):
                     break
@@ -295,24 +308,68 @@ class Client:
             return contacts or await self.find_node(contact, key)
 
         await self._read(key, ask, lambda: newest)
-        return {node: record for node, record in newest.items() if not record.tombstone}
+        return {subkey: record for subkey, record in newest.items() if record.is_live(int(time.time()))}
 
-    async def _gather_records(self, question: FindValue, enough: int | None = None) -> list[Record]:
-        found: list[Record] = []
+    async def page(
+        self, key: bytes, kind: int, cursor: bytes | None = None
+    ) -> tuple[list[Provider | Typed], bytes | None]:
+        """The live records after a cursor in the order of their subkeys, and the new cursor unless the list ends."""
+        newest: dict[bytes, Provider | Typed] = {}
+        ends: list[bytes] = []
 
         async def ask(contact: Contact) -> list[Contact]:
-            if enough is not None and len(found) >= enough:
+            after = cursor
+            received: list[Provider | Typed] = []
+            for _ in range(MAX_PAGES):
+                found, values = await self.find_at(contact, FindValue(key, kind, after=after))
+                received += [record for record in found if record.subkey > (after or b"")]
+                has_more = values.next is not None and values.next > (after or b"")
+                size = sum(len(record.encode()) for record in received)
+                if not has_more or len(received) >= wire.MAX_RECORDS or size >= FULL_PAGE_BYTES:
+                    break
+                after = values.next
+            else:
+                raise BadAnswer("a holder that does not fill its page")
+
+            if has_more:
+                ends.append(values.next)
+            for record in received:
+                newest[record.subkey] = max(record, newest.get(record.subkey, record), key=lambda one: one.rank)
+            return values.contacts or await self.find_node(contact, key)
+
+        await self._read(key, ask, lambda: newest)
+        end = min(ends, default=None)
+        covered = [newest[subkey] for subkey in sorted(newest) if end is None or subkey <= end]
+        return [record for record in covered if record.is_live(int(time.time()))], end
+
+    async def _gather_records(self, question: FindValue, enough: int | None = None) -> list[Record]:
+        answers = await self._gather_answers(question, enough)
+        return [record for answer in answers.values() for record in answer]
+
+    async def _gather_answers(self, question: FindValue, enough: int | None = None) -> dict[bytes, list[Record]]:
+        """The records of each node that has answered, by its id."""
+        answers: dict[bytes, list[Record]] = {}
+
+        def count() -> int:
+            return sum(map(len, answers.values()))
+
+        async def ask(contact: Contact) -> list[Contact]:
+            if enough is not None and count() >= enough:
                 return []
-            here, values = await self.find_at(contact, question)
-            found.extend(here)
+            answers[contact.id], values = await self.find_at(contact, question)
             return values.contacts or await self.find_node(contact, question.key)
 
-        await self._read(question.key, ask, lambda: found)
-        return found
+        await self._read(question.key, ask, count)
+        return answers
 
-    async def put(self, record: Record, ttl: int = 86400, expected: int | None = None) -> list[tuple[int, int]]:
-        """Stores a record at the first nodes of its order that accept it. Returns the verdicts of all that answered."""
-        on_wire = record.on_wire(ttl) if isinstance(record, Immutable) else record.on_wire()
+    async def put(self, record: Record, ttl: int | None = None, expected: int | None = None) -> list[tuple[int, int]]:
+        """Stores a record at the first nodes of its order that accept it. Returns the verdicts of all that answered.
+
+        `ttl` is the TTL of the replicas: by default a day for an immutable value, and otherwise as the record says.
+        """
+        if ttl is None:
+            ttl = IMMUTABLE_TTL if isinstance(record, Immutable) else 0
+        on_wire = record.on_wire(ttl)
         nodes = await self.lookup(
             record.key, lambda contact: self.find_node(contact, record.key), REACH * self.network.k
         )
