@@ -8,6 +8,7 @@ import pickle
 import signal
 import socket
 import subprocess
+import time
 import zipfile
 from contextlib import closing
 from pathlib import Path
@@ -279,6 +280,40 @@ def test_a_blocking_watch_follows_providers_and_times_out(pair):
     b.timeout = 0.05
     with pytest.raises(TimeoutError):
         next(lists)
+
+
+async def test_two_clients_of_one_node_announce_and_withdraw_their_own_instances(pair, a, b):
+    other = await Node.attach(pair[0].data)
+    await a.provide("web", b"8001", instance="8001")
+    await other.provide("web", b"8002", instance="8002")
+    listed = sorted((found.instance, found.id, found.value) for found in await b.providers("web"))
+    assert listed == [("8001", a.id, b"8001"), ("8002", a.id, b"8002")]
+
+    await a.withdraw("web", instance="8001")
+    assert [found.instance for found in await b.providers("web")] == ["8002"]
+    await other.withdraw("web", instance="8002")
+    assert await b.providers("web") == []
+    with pytest.raises(kad.InvalidRequest, match="64 bytes"):
+        await a.provide("web", instance="i" * 65)
+
+
+def test_a_blocking_node_keeps_lists_and_unkeeps_the_records_of_another_owner(pair, monkeypatch):
+    owner, keeper = pair
+    monkeypatch.setattr("nautilus_kad._records.PAGE", 2)
+    written = {name: owner.put_record(name, "hello", horizon="1y") for name in ("bio", "avatar", "links")}
+    for record in written.values():
+        assert keeper.get_record(record.name).horizon == record.horizon
+        assert keeper.keep_record(record.name).until == record.horizon
+    assert 365 < (written["bio"].horizon.timestamp() - time.time()) / 86_400 < 366
+    assert [kept.key for kept in keeper.kept_records()] == sorted(record.key for record in written.values())
+
+    for record in written.values():
+        keeper.unkeep_record(record.key)
+    assert list(keeper.kept_records()) == []
+    with pytest.raises(kad.NotFound):
+        keeper.keep_record(f"absent@{owner.id}")
+    with pytest.raises(kad.InvalidRequest, match="10 years"):
+        owner.put_record("bio", "", horizon="11y")
 
 
 async def test_a_refusal_ends_an_endless_upload(a):

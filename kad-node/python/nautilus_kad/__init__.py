@@ -30,6 +30,7 @@ from ._services import Services
 from ._types import (
     Ban,
     Entry,
+    KeptRecord,
     Member,
     NameVersion,
     Pin,
@@ -51,6 +52,7 @@ __all__ = [
     "Forbidden",
     "InvalidRequest",
     "KadError",
+    "KeptRecord",
     "Member",
     "NameVersion",
     "NoSpace",

@@ -4,7 +4,10 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from ._http import Client, OnStatus, segment
-from ._types import Providers, Record, Ttl, Written, parse, read_record
+from ._types import KeptRecord, Providers, Record, Ttl, Written, parse, read_record
+
+# The largest page of the API.
+PAGE = 1000
 
 
 def _condition(version: int | None) -> dict[str, str]:
@@ -25,6 +28,7 @@ class Records:
         *,
         if_version: int | None = None,
         ttl: Ttl | None = None,
+        horizon: Ttl | None = None,
         republish: bool = False,
         quorum: int | None = None,
         wait_for_all: bool = False,
@@ -36,6 +40,8 @@ class Records:
                 version of its deletion. The comparison is atomic among the clients of this node.
             ttl: Lets the record expire, in seconds or as a text such as "24h". By default trusted nodes keep it for
                 good, and in an open network the node republishes it.
+            horizon: In place of `ttl`, the time for which this version is valid, such as "90d"; at most "10y". Trusted
+                nodes store it that long. In an open network this node keeps it, and any node can: see `keep_record`.
             republish: Republishes it despite `ttl`, which then is the time for which it outlasts the node.
             quorum: The nodes that must acknowledge; by default a majority of the replica set.
             wait_for_all: Waits for the whole replica set. By default the write finishes in the background.
@@ -45,7 +51,7 @@ class Records:
             Unavailable: If too few nodes have answered; see `may_spread`.
         """
         route = f"/v1/records/{segment(name)}"
-        query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
+        query = dict(ttl=ttl, horizon=horizon, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
         body = value.encode() if isinstance(value, str) else value
         return parse(Written, await self._client.json("PUT", route, query, body, _condition(if_version)))
 
@@ -83,27 +89,56 @@ class Records:
             async for event in events:
                 yield parse(Record, event)
 
+    async def keep_record(self, record: str) -> KeptRecord:
+        """Keeps a record of any owner alive until its horizon, without its key; by its key or by `NAME@OWNER`.
+
+        The node follows later versions and deletions, and continues after a restart with the same data directory.
+        A version without a horizon still ends with its TTL, and the result then has a `warning`.
+
+        Raises:
+            NotFound: If the network has no such record.
+        """
+        return parse(KeptRecord, await self._client.json("PUT", f"/v1/kept/{segment(record)}"))
+
+    async def unkeep_record(self, record: str) -> KeptRecord:
+        """Stops keeping a record, which stays until its holders drop it. Raises `NotFound` if it is not kept."""
+        return parse(KeptRecord, await self._client.json("DELETE", f"/v1/kept/{segment(record)}"))
+
+    async def kept_records(self) -> AsyncGenerator[KeptRecord, None]:
+        """Yields the records that this node keeps alive, in the order of their keys."""
+        after = None
+        while True:
+            page = await self._client.json("GET", "/v1/kept", dict(after=after, limit=PAGE))
+            for record in page["records"]:
+                yield parse(KeptRecord, record)
+            after = page["next"]
+            if after is None:
+                return
+
     async def provide(
         self,
         topic: str,
         value: bytes = b"",
         *,
+        instance: str | None = None,
         ttl: Ttl | None = None,
         republish: bool = False,
         quorum: int | None = None,
         wait_for_all: bool = False,
     ) -> Written:
-        """Announces this node under a key or any text, with up to 1 KiB. The options are those of `put_record`.
+        """Announces this node under a key or any text, with up to 1 KiB. Other options are as in `put_record`.
 
         By default the announcement of a text is republished until `withdraw`, and outlasts the node by up to
-        10 minutes.
+        10 minutes. A node has one announcement for each topic and `instance`, a name of up to 64 bytes.
         """
-        query = dict(ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
+        query = dict(instance=instance, ttl=ttl, republish=republish, quorum=quorum, wait_for_all=wait_for_all)
         return parse(Written, await self._client.json("PUT", f"/v1/providers/{segment(topic)}", query, value))
 
-    async def withdraw(self, topic: str, *, quorum: int | None = None, wait_for_all: bool = False) -> Written:
-        """Withdraws the announcement of this node."""
-        query = dict(quorum=quorum, wait_for_all=wait_for_all)
+    async def withdraw(
+        self, topic: str, *, instance: str | None = None, quorum: int | None = None, wait_for_all: bool = False
+    ) -> Written:
+        """Withdraws the announcement of this node with this `instance`. Other instances stay."""
+        query = dict(instance=instance, quorum=quorum, wait_for_all=wait_for_all)
         return parse(Written, await self._client.json("DELETE", f"/v1/providers/{segment(topic)}", query))
 
     async def providers(

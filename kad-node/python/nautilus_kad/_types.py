@@ -8,7 +8,7 @@ from typing import Any, TypeAlias, TypeVar
 
 StrPath: TypeAlias = str | os.PathLike[str]
 Ttl: TypeAlias = int | str
-"""Seconds, or a text such as "10m", "24h" or "7d"."""
+"""Seconds, or a text such as "10m", "24h", "7d" or "1y"."""
 
 T = TypeVar("T")
 
@@ -93,6 +93,10 @@ class Written:
     outlasts_writer_s: int | None
     """The least time in seconds for which a republished record outlasts its node."""
     expires: datetime | None
+    horizon: datetime | None = None
+    """Until when any node can keep a signed record alive. If it is after `expires`, the record needs a keeper."""
+    kept: bool = False
+    """Whether this node keeps the signed record alive."""
 
 
 @dataclass(frozen=True)
@@ -109,6 +113,30 @@ class Record:
     writer: str | None
     """The id of the node that has written the value of a pair."""
     expires: datetime | None
+    horizon: datetime | None = None
+    """The horizon of a signed record. In an open network, the record lasts that long only if a node keeps it."""
+
+
+@dataclass(frozen=True)
+class KeptRecord:
+    """A signed record that the node keeps alive, with the newest version that the node has seen."""
+
+    key: str
+    name: str | None
+    """`NAME@OWNER`; None if the record can only be named by its key."""
+    owner: str
+    version: int
+    deleted: bool
+    expired: bool
+    """Whether this version has ended. Like a deletion, it is kept to hide older versions."""
+    expires: datetime | None
+    horizon: datetime | None
+    until: datetime | None
+    """When the keeping ends unless a later version follows; None for a permanent record."""
+    for_page: bool
+    """Whether a web page has asked the gateway of the node to keep it."""
+    warning: str | None
+    """Why keeping cannot prolong this version."""
 
 
 @dataclass(frozen=True)
@@ -120,6 +148,8 @@ class Provider:
     addresses: tuple[str, ...]
     value: bytes
     expires: datetime
+    instance: str | None = None
+    """Distinguishes several announcements of one node."""
 
 
 class Providers(list[Provider]):
@@ -187,6 +217,7 @@ def read_record(headers: dict[str, str], version: int, value: bytes) -> Record:
     """Builds a record from the response to a read."""
     writer = headers.get("kad-writer")
     expires = parse_time(headers["kad-expires"]) if "kad-expires" in headers else None
+    horizon = parse_time(headers["kad-horizon"]) if "kad-horizon" in headers else None
     return Record(
         headers["kad-key"],
         version,
@@ -196,6 +227,7 @@ def read_record(headers: dict[str, str], version: int, value: bytes) -> Record:
         confirmed=headers["kad-confirmed"] == "true",
         writer=writer,
         expires=expires,
+        horizon=horizon,
     )
 
 
@@ -210,7 +242,7 @@ def _parse_field(name: str, body: dict[str, Any]) -> object:
             return body["bytes"]
         case "value", _:
             return base64.b64decode(body["value_base64"])
-        case "expires" | "since", str(text):
+        case "expires" | "horizon" | "since" | "until", str(text):
             return parse_time(text)
         case _, list(items):
             return tuple(items)

@@ -172,6 +172,8 @@ class Node(_Wrapper[AsyncNode]):
     put_record = _blocking(AsyncNode.put_record)
     get_record = _blocking(AsyncNode.get_record)
     delete_record = _blocking(AsyncNode.delete_record)
+    keep_record = _blocking(AsyncNode.keep_record)
+    unkeep_record = _blocking(AsyncNode.unkeep_record)
     provide = _blocking(AsyncNode.provide)
     withdraw = _blocking(AsyncNode.withdraw)
     providers = _blocking(AsyncNode.providers)
@@ -183,6 +185,7 @@ class Node(_Wrapper[AsyncNode]):
     members = _blocking(AsyncNode.members)
     request = _blocking(AsyncNode.request)
 
+    kept_records = _iterating(AsyncNode.kept_records)
     watch = _iterating(AsyncNode.watch)
     watch_record = _iterating(AsyncNode.watch_record)
     watch_providers = _iterating(AsyncNode.watch_providers)
