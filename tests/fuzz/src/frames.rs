@@ -14,7 +14,7 @@ mod wire {
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kad_core::{Kind, Record, RecordTypeId, Rules, UnixTime};
+use kad_core::{Kind, Record, RecordType as _, Rules, UnixTime};
 use kad_net::wire::Codec;
 
 use self::wire::messages::{self, Family};
@@ -40,20 +40,31 @@ pub fn codec() -> Codec {
     network::codec()
 }
 
-/// Valid records of each kind.
+/// Valid records in different slots: of each kind, with each set of flags, and with and without an
+/// instance.
 pub fn records() -> Vec<Record> {
     let kinds = [
         Kind::Immutable,
         Kind::Signed,
         Kind::Provider,
         Kind::KeyValue,
-        Kind::Application(RecordTypeId::MIN),
-    ]
-    .map(messages::record);
-    kinds
-        .iter()
-        .flat_map(|kind| (0..4).map(move |seed| sample(kind, seed)))
-        .collect()
+        Kind::Application(network::Tags::ID),
+        Kind::Application(network::Notes::ID),
+    ];
+
+    let mut by_form = BTreeMap::<_, Record>::new();
+    for kind in kinds {
+        let records = messages::record_issued_at(kind, NOW);
+        for record in (0..SAMPLES / 4).map(|seed| sample(&records, seed)) {
+            let flags = record.as_bytes()[2];
+            let form = (kind.to_u8(), flags, record.instance().is_empty());
+            let is_slot_taken = by_form.values().any(|other| other.slot() == record.slot());
+            if !is_slot_taken {
+                by_form.entry(form).or_insert(record);
+            }
+        }
+    }
+    by_form.into_values().collect()
 }
 
 /// Requests of the DHT, each with a response.

@@ -6,7 +6,7 @@
 #![no_main]
 
 use kad_core::crypto::{Domain, SIGNATURE_BYTES, hash};
-use kad_core::record::{MAX_CLOCK_SKEW, MAX_VALUE, RawRecord, signed_key};
+use kad_core::record::{MAX_CLOCK_SKEW, MAX_HORIZON, MAX_VALUE, RawRecord, Terms, signed_key};
 use kad_core::{
     Announcement, Key, KeyValueVersion, Keypair, Kind, Record, RecordTypeId, SignedVersion,
     UnixTime,
@@ -36,11 +36,12 @@ fn check(input: &[u8]) -> bool {
     };
     assert_eq!(raw.as_bytes(), bytes);
     assert!(raw.value().len() <= MAX_VALUE);
-    let _ = Record::verify(raw.clone(), &rules(), NOW);
+    check_replica(&raw, expiry);
 
     let author = Keypair::from_secret(&[9; 32]);
     let issued = raw.issued().unwrap_or(NOW);
-    let expiry = raw.expiry();
+    let requested = expiry;
+    let expiry = raw.valid_until();
     let value = (!raw.is_tombstone()).then(|| raw.value());
     let (signed, encoded) = match raw.kind() {
         Kind::Immutable => (
@@ -57,8 +58,15 @@ fn check(input: &[u8]) -> bool {
                 expiry,
                 value,
             };
+            let terms = Terms {
+                has_horizon: raw.has_horizon(),
+                condition: raw.condition(),
+            };
             let signed = sign(bytes, &author, signed_key(author.node_id(), salt));
-            (signed, Record::signed(&author, &draft, &rules(), NOW))
+            (
+                signed,
+                Record::signed_with(&author, &draft, terms, &rules(), NOW),
+            )
         }
         Kind::Provider => {
             let key = raw.derive_key();
@@ -71,7 +79,7 @@ fn check(input: &[u8]) -> bool {
             };
             (
                 sign(bytes, &author, key),
-                Record::provider(&author, &announcement, &rules(), NOW),
+                Record::provider_instance(&author, raw.instance(), &announcement, &rules(), NOW),
             )
         }
         Kind::KeyValue => {
@@ -88,11 +96,21 @@ fn check(input: &[u8]) -> bool {
         }
         Kind::Application(id) => return check_typed(raw, id),
     };
+    check_replica(&signed, requested);
     assert_eq!(Record::verify(signed, &rules(), NOW), encoded);
     let Ok(record) = encoded else { return false };
-    assert!(NOW < expiry && expiry <= NOW + MAX_CLOCK_SKEW + rules().max_ttl);
-    let is_permanent = record.kind() == Kind::KeyValue && record.end() == UnixTime::NEVER;
-    assert!(is_permanent || record.end().secs_since(issued) <= rules().max_ttl.as_secs());
+
+    let longest = if record.has_horizon() {
+        MAX_HORIZON
+    } else {
+        rules().max_ttl
+    };
+    let may_be_permanent =
+        matches!(record.kind(), Kind::Signed | Kind::KeyValue) && !record.has_horizon();
+    let is_permanent = |time| may_be_permanent && time == UnixTime::NEVER;
+    assert!(NOW < expiry);
+    assert!(is_permanent(expiry) || expiry <= NOW + MAX_CLOCK_SKEW + longest);
+    assert!(is_permanent(record.end()) || record.end().secs_since(issued) <= longest.as_secs());
 
     let mut changed = record.as_bytes().to_vec();
     let bit = (record.mark() >> 96) as usize % (8 * changed.len());
@@ -103,14 +121,25 @@ fn check(input: &[u8]) -> bool {
     true
 }
 
+/// The expiry that a sender asks for neither revives a value, nor shortens a record without a horizon.
+fn check_replica(raw: &RawRecord, expiry: UnixTime) {
+    let Ok(replica) = Record::verify(raw.with_expiry(expiry), &rules(), NOW) else {
+        return;
+    };
+    assert!(replica.expiry() > NOW);
+    assert!(replica.has_horizon() || replica.expiry() >= raw.valid_until());
+    assert!(!replica.is_live(NOW) || Record::verify(raw.clone(), &rules(), NOW).is_ok());
+}
+
 /// A valid typed record has the slot and the version that its type returns, and no later expiry than a
 /// writer with the greatest clock offset could give it.
 fn check_typed(raw: RawRecord, id: RecordTypeId) -> bool {
     let Ok(record) = Record::verify(raw.clone(), &rules(), NOW) else {
         return false;
     };
-    let written =
-        Record::typed(id, raw.name(), raw.value(), &rules(), NOW + MAX_CLOCK_SKEW).unwrap();
+    let write = |time| Record::typed(id, raw.name(), raw.value(), &rules(), time);
+    let written = write(NOW + MAX_CLOCK_SKEW).or_else(|_| write(NOW)).unwrap();
+    assert_eq!(record.is_tombstone(), written.is_tombstone());
     assert_eq!(record.slot(), written.slot());
     assert_eq!(record.version(), written.version());
     assert!(NOW < record.expiry() && record.expiry() <= written.expiry());

@@ -164,6 +164,8 @@ fn is_served(store: &mut Store, record: &Record) -> bool {
 /// signature covers the expiry of a typed record, and the store rebuilds a damaged entry from the body.
 fn assert_valid(record: &Record) {
     let is_same = |known: &Record| match record.kind() {
+        // The type of the horizons has no key either, so the fuzzer can make any of its records.
+        Kind::Application(_) if known.has_horizon() => known.slot() == record.slot(),
         Kind::Application(_) => {
             known.slot() == record.slot() && version_order(known, record).is_eq()
         }
