@@ -35,8 +35,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, post};
 use axum::{Json, Router};
 use bytes::Bytes;
-use kad_core::Key;
 use kad_core::limits::Source;
+use kad_core::record::Slot;
+use kad_core::{Key, Kind, RecordTypeId, Subkey};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -95,8 +96,8 @@ impl DhtGateway {
         self
     }
 
-    /// Lets pages ask this node to [keep](crate::operations::SignedRecords::keep) signed records alive, up to
-    /// this many for all pages, of which one subnet gets 38 % at most. Default 0: pages cannot ask.
+    /// Lets pages ask this node to [keep](crate::operations::SignedRecords::keep) signed and typed records
+    /// alive, up to this many for all pages, of which one subnet gets 38 % at most. Default 0: pages cannot ask.
     pub const fn keep_limit(mut self, records: u32) -> Self {
         self.keep_limit = records;
         self
@@ -182,6 +183,36 @@ struct Parameters {
     /// Whether the client understands markers, whose own dates have passed.
     #[serde(default)]
     markers: bool,
+}
+
+/// The parameters of `POST /dht/keep/{key}` that select a typed record in place of a signed record.
+#[derive(Deserialize)]
+struct TypedParameters {
+    #[serde(rename = "type")]
+    record_type: Option<u8>,
+    subkey: Option<String>,
+}
+
+impl TypedParameters {
+    fn slot(&self, key: Key) -> Result<Slot, Problem> {
+        let Some(number) = self.record_type else {
+            if self.subkey.is_some() {
+                return Err(Problem::invalid("'subkey' needs the parameter 'type'"));
+            }
+            return Ok(Slot::new(key, Kind::Signed));
+        };
+
+        let id = RecordTypeId::from_u8(number)
+            .ok_or_else(|| Problem::invalid("'type' must be from 16 to 239"))?;
+        let subkey = match &self.subkey {
+            Some(digits) => digits
+                .parse()
+                .map_err(|_| Problem::invalid("'subkey' must have 64 hexadecimal digits"))?,
+            None => Subkey::NONE,
+        };
+        let kind = Kind::Application(id);
+        Ok(Slot { key, kind, subkey })
+    }
 }
 
 /// The response to `POST /dht/keep/{key}`.
@@ -275,12 +306,14 @@ async fn keep(
     State(api): State<Api>,
     Path(key): Path<Key>,
     Query(parameters): Query<Parameters>,
+    Query(typed): Query<TypedParameters>,
     connection: Connection,
     headers: HeaderMap,
 ) -> Result<Json<KeptForPage>, Problem> {
     let (access, client) = admit(&api, &parameters, &connection, &headers)?;
     let holder = &api.shared.holder;
-    let kept = holder.keep(client, key, access.keep_limit).await?;
+    let slot = typed.slot(key)?;
+    let kept = holder.keep(client, slot, access.keep_limit).await?;
     Ok(Json(KeptForPage {
         key: key.to_string(),
         version: kept.entry.version.to_string(),

@@ -45,13 +45,12 @@ pub async fn put(
     node.put_draft(Draft::Record(record), options).await
 }
 
-/// Keeps a signed record alive for a client, if the node keeps fewer than `limit` records for clients, and the
+/// Keeps a signed or typed record alive for a client, if the node keeps fewer than `limit` records for clients, and the
 /// client's subnet is within its quota of them.
 ///
 /// # Errors
 /// [`NodeError::StoreFull`] at the limit, and as for [`keep`](crate::operations::SignedRecords::keep).
-pub async fn keep(node: &Node, key: Key, source: Source, limit: u32) -> Result<Kept, NodeError> {
-    let slot = Slot::new(key, Kind::Signed);
+pub async fn keep(node: &Node, slot: Slot, source: Source, limit: u32) -> Result<Kept, NodeError> {
     node.keep(slot, Keeper::Client { source, limit }).await
 }
 

@@ -11,7 +11,7 @@ use kad_core::protocol::{
     Coverage, FindValue, Found, Rejection, Request, Response, Space, StoreEntry, Want,
 };
 use kad_core::quorum::Reason;
-use kad_core::record::{CLOCK_TOLERANCE, Content, MAX_CLOCK_SKEW};
+use kad_core::record::{CLOCK_TOLERANCE, Content, MAX_CLOCK_SKEW, Slot};
 use kad_core::{Key, Kind, Record, RecordError, UnixTime, Verdict};
 use kad_net::wire::watch::{KeyWatch, Watch};
 use kad_net::wire::{Codec, EncodeError, MAX_FRAME};
@@ -95,11 +95,11 @@ impl Holder {
         Ok((response, permit))
     }
 
-    /// Keeps the signed record under `key` alive, if the node keeps fewer than `limit` for clients.
+    /// Keeps the record in a slot alive, if the node keeps fewer than `limit` for clients.
     pub(super) async fn keep(
         &self,
         address: SocketAddr,
-        key: Key,
+        slot: Slot,
         limit: u32,
     ) -> Result<Kept, Problem> {
         let client = Source::of_client(address.ip());
@@ -110,9 +110,10 @@ impl Holder {
             return Err(Problem::new(Code::Forbidden, detail)
                 .with_hint("start the gateway with --gateway-keep N"));
         }
+        self.check_kind(slot.kind)?;
         self.rates.charge(client, TOKENS_PER_KEEP - 1);
 
-        match gateway::keep(&self.node, key, client, limit).await {
+        match gateway::keep(&self.node, slot, client, limit).await {
             Ok(kept) => {
                 // The value was read once and written once.
                 self.rates.charge_bytes(client, 2 * kept.entry.value.len());

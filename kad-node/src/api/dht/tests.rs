@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::join_all;
 use kad_core::limits::Source;
 use kad_core::protocol::{Coverage, FindValue, Found, Request, Response, StoreEntry, Want};
-use kad_core::record::{KeyValueVersion, SignedVersion, Terms};
+use kad_core::record::{KeyValueVersion, SignedVersion, Slot, Terms};
 use kad_core::{
     Announcement, Key, Keypair, Kind, NetworkKind, Record, RecordError, Subkey, UnixTime, Verdict,
 };
@@ -553,7 +553,8 @@ fn a_gateway_keeps_records_within_its_limit_and_the_rate_of_a_subnet() {
             assert_eq!(gateway.store(HONEST, record, None).await, Verdict::Stored);
         }
         let keep = async |subnet, key, limit| {
-            let kept = gateway.holder.keep(client(subnet), key, limit).await;
+            let slot = Slot::new(key, Kind::Signed);
+            let kept = gateway.holder.keep(client(subnet), slot, limit).await;
             kept.map(|kept| kept.until).map_err(|problem| problem.code)
         };
 

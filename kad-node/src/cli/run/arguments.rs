@@ -141,7 +141,7 @@ pub(crate) struct Args {
     /// Let these pages write too, up to this total size of unexpired records, such as 500MB
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "HTTP")]
     gateway_write: Option<u64>,
-    /// Let these pages ask the node to keep signed records alive, up to N records for all pages
+    /// Let these pages ask the node to keep records alive, up to N records for all pages
     /// [default: 0]
     #[arg(long, value_name = "N", help_heading = "HTTP")]
     gateway_keep: Option<u32>,
