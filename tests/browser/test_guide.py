@@ -63,7 +63,8 @@ def test_the_scripts_print_what_their_comments_say_and_a_key_outlasts_its_page(
     client = block(GUIDE, "js", "indexedDB")
     first_id = output_of(first_page, site, client + "console.log(await dht.id());")
     assert output_of(first_page, site, client + "console.log(await dht.id());") == first_id
-    assert output_of(first_page, site, client + block(GUIDE, "js", "dht.signed")) == "At work true"
+    assert output_of(first_page, site, client + block(GUIDE, "js", "dht.signed.get")) == "At work true"
+    assert output_of(first_page, site, client + block(GUIDE, "js", "dht.signed.keep")) == "365 days"
 
 
 def localized(text: str) -> str:
@@ -99,6 +100,15 @@ def test_an_https_page_uses_a_gateway_behind_caddy(laptop: Namespace, chromium: 
         expect(page.locator("p")).to_have_text("The city is Paris.")
         run("kad-node", "put", "city", "Rome", "--data", tmp_path / "gateway")
         expect(page.locator("p")).to_have_text("The city is Rome.")
+
+        # The proxy also forwards the requests to keep a record.
+        keep = """async ([bundle, gateway]) => {
+            const { Client } = await import(bundle);
+            const dht = new Client({ network: "my-app", gateways: [gateway] });
+            await dht.signed.put("name", "Ada", { horizon: 3600 });
+            return (await dht.signed.keep(await dht.id(), "name")).gateways;
+        }"""
+        assert page.evaluate(keep, [f"./{BUNDLE.name}", localized("https://gateway.example.org")]) == 1
 
         # The put of the page counts against its own address, and a client cannot claim another address.
         used = budget_of(laptop, "127.0.0.1")

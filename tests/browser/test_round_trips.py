@@ -3,7 +3,6 @@
 import asyncio
 import gzip
 import os
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -14,12 +13,10 @@ from lab.namespace import Namespace
 from network import Node, host_and_port
 from nkad import wire
 from nkad.lookup import ACKNOWLEDGEMENTS
-from nkad.records import MAX_VALUE, Identity, Immutable, Network, Typed, chosen_key, subkey_of
+from nkad.records import MAX_VALUE, Identity, Immutable, Network, Typed
 from nkad.transport import Connection
 from processes import SECONDS, Process, until
-
-# The record type of the example `poll`.
-VOTES = 16
+from votes import vote
 
 
 def ask(holder: Node, request: wire.Request) -> wire.Answer:
@@ -47,15 +44,6 @@ def store(holders: list[Node], record: wire.WireRecord) -> None:
     for holder in holders:
         [(verdict, _)] = ask(holder, wire.Store([wire.Entry(record)])).verdicts
         assert verdict in ACKNOWLEDGEMENTS
-
-
-def vote(poll: bytes, choice: bytes) -> Typed:
-    """The vote of a new voter."""
-    voter = Identity()
-    now = int(time.time())
-    ballot = now.to_bytes(8, "big") + choice
-    signature = voter.private_key.sign(b"example.org/poll/1" + chosen_key(poll) + ballot)
-    return Typed(VOTES, subkey_of(voter.public_key), now, now + 3600, poll, voter.public_key + signature + ballot)
 
 
 @pytest.fixture
@@ -133,6 +121,19 @@ def test_providers_are_equal_on_both_sides(page: Page, daemon: Node) -> None:
     page.wait_for_function("events.at(-1).items?.length === 1")
 
 
+def test_instances_of_one_provider_are_listed_and_withdrawn_alone(page: Page, daemon: Node) -> None:
+    page.evaluate("window.events = collect(dht.providers.watch(topicKey('workers')))")
+    for name in ("eu", "us"):
+        page.evaluate("(name) => dht.providers.announce(topicKey('workers'), { instance: name, payload: name })", name)
+    page.wait_for_function("events.at(-1)?.items?.length === 2")
+
+    page.evaluate("dht.providers.withdraw(topicKey('workers'), { instance: 'us' })")
+    page.wait_for_function("events.at(-1).items?.length === 1")
+    assert page.evaluate("decode(events.at(-1).items[0].instance)") == "eu"
+    [listed] = daemon.get("/v1/providers/workers")["providers"]
+    assert (listed["id"], listed["value"]) == (page.evaluate("dht.id()"), "eu")
+
+
 @pytest.mark.long
 def test_typed_records_are_equal_on_both_sides_and_a_forgery_is_stored_nowhere(
     network: GatewayNetwork, page: Page, daemon: Node
@@ -167,10 +168,10 @@ def test_a_get_is_one_request_to_each_gateway(network: GatewayNetwork, page: Pag
     assert sorted(sent) == sorted(("POST", f"{url(gateway)}/dht") for gateway in gateways)
 
 
-def test_the_bundle_has_about_20_kb_with_gzip() -> None:
+def test_the_bundle_has_about_24_kb_with_gzip() -> None:
     size = len(gzip.compress(BUNDLE.read_bytes()))
     print(f"the bundle has {size:,} bytes with gzip")
-    assert size <= 22_000
+    assert size <= 24_500
 
 
 @pytest.mark.long

@@ -102,11 +102,16 @@ def open_page(context: BrowserContext, url: str, script: str = "") -> Page:
     return page
 
 
-def publish(page: Page, name: str, status: str = "", result: str = "Published") -> None:
+def publish(page: Page, name: str, status: str = "", result: str = "Published until") -> None:
     page.get_by_label("Name").fill(name)
     page.get_by_label("Status").fill(status)
-    page.get_by_role("button").click()
-    expect(page.get_by_role("button")).to_be_enabled()
+    press(page, "Sign and publish", result)
+
+
+def press(page: Page, name: str, result: str) -> None:
+    button = page.get_by_role("button", name=name)
+    button.click()
+    expect(button).to_be_enabled()
     assert result in page.get_by_role("status").inner_text()
 
 
@@ -128,7 +133,7 @@ def audit(page: Page) -> None:
 def save_picture(publisher: Page, watcher: Page, path: str) -> None:
     """Saves both pages side by side, one in each theme."""
     width = 430
-    height = 370
+    height = 420
     html = '<body style="margin: 0; display: flex">'
     for page, theme in [(publisher, "light"), (watcher, "dark")]:
         page.emulate_media(color_scheme=theme)
@@ -224,6 +229,61 @@ def test_no_page_shows_a_profile_that_a_gateway_has_forged(
     watcher.wait_for_function(f"forgeries >= {forgers}")
     expect(watcher.get_by_role("status")).to_contain_text(notice)
     assert watcher.locator("#name").text_content() == name
+
+
+def test_a_profile_a_change_and_a_deletion_outlast_their_tabs_and_the_maximum_ttl(
+    clone: Path, laptop: Namespace, context: BrowserContext, testing: str
+) -> None:
+    max_ttl = 20
+    url = "http://localhost:8002/"
+    unchanged, changed, deleted, not_kept = range(11, 15)
+
+    with start(laptop, clone, f"--port 8002 --max-ttl {max_ttl}") as example:
+        messages = {}
+        for secret in (unchanged, changed, deleted):
+            with open_page(context, url, testing + f"testing.installWallet({secret});") as publisher:
+                publish(publisher, "Ada")
+                [messages[secret]] = publisher.evaluate("ethereum.shownMessages")
+                if secret == changed:
+                    publisher.get_by_label("24 hours").check()
+                    publish(publisher, "Ada Lovelace")
+                if secret == deleted:
+                    press(publisher, "Delete", "Deleted. You can close this tab.")
+
+        stranger = open_page(context, url, testing)
+        client = {"network": {"name": "profiles", "maxTtl": max_ttl}, "gateways": example.gateways}
+
+        def address_of(secret: int) -> str:
+            return stranger.evaluate("(secret) => testing.addressOf(secret)", secret)
+
+        def store(secret: int) -> str:
+            options = {"client": client, "secret": secret, "message": messages[secret]}
+            return stranger.evaluate("(options) => testing.store(options)", options)
+
+        def shown(secret: int) -> str:
+            with open_page(context, f"{url}watch.html?address={address_of(secret)}") as watcher:
+                expect(watcher.get_by_role("status")).to_contain_text("Watching for changes")
+                return watcher.locator("#name").text_content()
+
+        # The control: the network does drop a profile that no gateway keeps.
+        messages[not_kept] = messages[unchanged].replace(address_of(unchanged), address_of(not_kept))
+        assert (store(not_kept), shown(not_kept)) == ("accepted", "Ada")
+
+        stranger.wait_for_timeout(2.5 * max_ttl * 1000)
+        assert [store(changed), store(deleted)] == ["version_conflict"] * 2
+        assert [shown(secret) for secret in (unchanged, changed, deleted, not_kept)] == ["Ada", "Ada Lovelace", "", ""]
+
+
+@pytest.mark.usefixtures("example")
+def test_the_page_says_when_the_gateways_do_not_keep_a_profile(context: BrowserContext) -> None:
+    problem = {"code": "no_space", "detail": "the gateway cannot keep another record"}
+    headers = {"Access-Control-Allow-Origin": "*"}
+    context.route("**/dht/keep/**", lambda route: route.fulfill(status=507, json=problem, headers=headers))
+
+    publisher = open_page(context, URL)
+    publish(publisher, "Ada", result="Published, but only until")
+    expect(publisher.get_by_role("status")).to_contain_text("--gateway-keep")
+    expect(follow_link(publisher).locator("#name")).to_have_text("Ada")
 
 
 def test_ctrl_c_leaves_nothing_behind(clone: Path, laptop: Namespace) -> None:

@@ -4,10 +4,12 @@
 import { Client } from "nautilus-kad";
 import {
   bytesToHex,
+  concat,
   hexToBytes,
   hexToString,
   parseSignature,
   serializeSignature,
+  stringToBytes,
   toHex,
 } from "viem";
 import { privateKeyToAccount } from "viem/accounts";
@@ -55,11 +57,15 @@ const SIGNERS = {
   },
 };
 
-/** Sends a profile to the gateways without checking it. Returns the verdicts of both checks. */
+/**
+ * Sends a profile for 24 hours to the gateways, without checking it and without a horizon. Returns
+ * the verdicts of both checks.
+ */
 export async function submit({ gateways, secret, signer }) {
   const owner = accountOf(secret);
   const signMessage = (request) => SIGNERS[signer](owner, request);
-  const { key, value } = await signProfile({ ...owner, signMessage }, { name: signer, status: "" });
+  const fields = { name: signer, status: "", duration: "day" };
+  const { key, value } = await signProfile({ ...owner, signMessage }, fields);
 
   const issued = parseProfile(value).issued.getTime();
   const now = Math.floor(issued / 1000);
@@ -73,6 +79,16 @@ export async function submit({ gateways, secret, signer }) {
     network: await verdictOf(profiles.put(key, value)),
   };
 }
+
+/** Stores a message that a wallet has shown, and does not ask the gateways to keep it. */
+export async function store({ client, secret, message }) {
+  const owner = accountOf(secret);
+  const value = concat([hexToBytes(await owner.signMessage({ message })), stringToBytes(message)]);
+  const profiles = new Client(client).records(profileType);
+  return verdictOf(profiles.put(owner.address.toLowerCase(), value));
+}
+
+export const addressOf = (secret) => accountOf(secret).address.toLowerCase();
 
 async function verdictOf(promise) {
   try {

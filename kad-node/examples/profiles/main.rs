@@ -16,11 +16,14 @@ fn main() -> ExitCode {
         .run()
 }
 
-/// The first line of a message. It names the application and the version of the format, so that a
-/// signature for another purpose is never a valid profile.
-const HEADING: &str = "Publish this profile for 24 hours on example.org/profiles/1";
+// The first lines of the messages. They name the application and the version of the format, so that a
+// signature for another purpose is never a valid profile.
+const PUBLISH_FOR_A_YEAR: &str = "Publish this profile for 1 year on example.org/profiles/1";
+const PUBLISH_FOR_A_DAY: &str = "Publish this profile for 24 hours on example.org/profiles/1";
+const DELETE: &str = "Delete my profile on example.org/profiles/1";
 
-const TTL: Duration = Duration::from_hours(24);
+const DAY: Duration = Duration::from_hours(24);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 
 /// How far a profile may be dated in the future. Such a profile blocks updates until its date.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_mins(10);
@@ -34,6 +37,9 @@ struct Profiles;
 
 impl RecordType for Profiles {
     const ID: RecordTypeId = RecordTypeId::new(16);
+
+    /// A gateway can keep a profile alive beyond the maximum TTL, for as long as its message says.
+    const HAS_HORIZON: bool = true;
 
     fn check(&self, key: &[u8], value: &[u8], now: UnixTime) -> Result<Checked, &'static str> {
         let (signature, message) = value.split_first_chunk().ok_or("no signature")?;
@@ -50,9 +56,13 @@ impl RecordType for Profiles {
             return Err("invalid signature");
         }
 
-        // The version and the expiry come from the signed time, so a replay can neither replace a
+        // The version and the horizon come from the signed time, so a replay can neither replace a
         // newer profile nor prolong an old profile.
-        Ok(Checked::until(issued + TTL).version(profile.issued_millis))
+        let checked = Checked::until(issued + profile.validity).version(profile.issued_millis);
+        if profile.is_deletion {
+            return Ok(checked.deletion());
+        }
+        Ok(checked)
     }
 }
 
@@ -61,6 +71,8 @@ struct Profile<'a> {
     address: &'a str,
     /// Milliseconds since the Unix epoch.
     issued_millis: u64,
+    validity: Duration,
+    is_deletion: bool,
 }
 
 impl<'a> Profile<'a> {
@@ -69,15 +81,26 @@ impl<'a> Profile<'a> {
             return None;
         }
         let lines: Vec<&str> = str::from_utf8(message).ok()?.split('\n').collect();
-        let [HEADING, "", name, status, address, issued] = lines[..] else {
+        let [heading, "", ref fields @ .., address, issued] = lines[..] else {
             return None;
         };
-        if !name.starts_with("Name: ") || !status.starts_with("Status: ") {
-            return None;
-        }
+
+        let has_fields = matches!(
+            fields,
+            [name, status] if name.starts_with("Name: ") && status.starts_with("Status: ")
+        );
+        let validity = match heading {
+            PUBLISH_FOR_A_YEAR if has_fields => YEAR,
+            PUBLISH_FOR_A_DAY if has_fields => DAY,
+            // A deletion has to outlast every earlier profile.
+            DELETE if fields.is_empty() => YEAR,
+            _ => return None,
+        };
         Some(Self {
             address: address.strip_prefix("Address: ")?,
             issued_millis: parse_millis(issued.strip_prefix("Issued: ")?)?,
+            validity,
+            is_deletion: heading == DELETE,
         })
     }
 }
@@ -102,10 +125,7 @@ fn recover_signer(message: &[u8], signature: &[u8; 65]) -> Option<String> {
     };
     let signature = Signature::from_slice(r_and_s).ok()?;
     let recovery_id = RecoveryId::from_byte(v - 27)?;
-    let hash = Keccak256::new()
-        .chain_update(format!("\x19Ethereum Signed Message:\n{}", message.len()))
-        .chain_update(message)
-        .finalize();
+    let hash = hash_message(message);
     let public_key = VerifyingKey::recover_from_prehash(&hash, &signature, recovery_id).ok()?;
 
     // An address is the last 20 bytes of the hash of the coordinates, which follow a tag byte.
@@ -114,8 +134,19 @@ fn recover_signer(message: &[u8], signature: &[u8; 65]) -> Option<String> {
     Some(format!("0x{}", &digits[24..]))
 }
 
+/// The hash that `personal_sign` signs.
+fn hash_message(message: &[u8]) -> [u8; 32] {
+    Keccak256::new()
+        .chain_update(format!("\x19Ethereum Signed Message:\n{}", message.len()))
+        .chain_update(message)
+        .finalize()
+        .into()
+}
+
 #[cfg(test)]
 mod tests {
+    use k256::ecdsa::SigningKey;
+
     use super::*;
 
     const ADDRESS: &str = "0x7e5f4552091a69125d5dfcb7b8c2659029395bdf";
@@ -141,14 +172,40 @@ Issued: 2027-01-01T00:00:00.250Z";
         [&signature.to_bytes()[..], &[v], message.as_bytes()].concat()
     }
 
+    /// The value of a message that the owner of [`ADDRESS`] has signed.
+    fn signed(message: &str) -> Vec<u8> {
+        let mut secret = [0; 32];
+        secret[31] = 1;
+        let key = SigningKey::from_slice(&secret).unwrap();
+        let hash = hash_message(message.as_bytes());
+        let (signature, recovery_id) = key.sign_prehash_recoverable(&hash).unwrap();
+        value(signature, 27 + recovery_id.to_byte(), message)
+    }
+
     fn check(value: &[u8]) -> Result<Checked, &'static str> {
         Profiles.check(ADDRESS.as_bytes(), value, ISSUED)
     }
 
     #[test]
     fn a_profile_that_viem_has_signed_is_valid_for_a_day() {
-        let expected = Checked::until(ISSUED + TTL).version(1_798_761_600_250);
+        let expected = Checked::until(ISSUED + DAY).version(1_798_761_600_250);
         assert_eq!(check(&value(signature(), V, MESSAGE)), Ok(expected));
+    }
+
+    #[test]
+    fn a_profile_and_a_deletion_are_valid_for_a_year() {
+        let expected = Checked::until(ISSUED + YEAR).version(1_798_761_600_250);
+        let profile = MESSAGE.replace("24 hours", "1 year");
+        assert_eq!(check(&signed(&profile)), Ok(expected));
+
+        let with_fields = MESSAGE.replace(PUBLISH_FOR_A_DAY, DELETE);
+        let deletion = with_fields.replace("Name: Ada\nStatus: In a café\n", "");
+        assert_eq!(check(&signed(&deletion)), Ok(expected.deletion()));
+
+        let without_fields = deletion.replace(DELETE, PUBLISH_FOR_A_YEAR);
+        for mixed in [with_fields, without_fields] {
+            assert_eq!(check(&signed(&mixed)), Err("malformed profile"));
+        }
     }
 
     #[test]
@@ -162,6 +219,7 @@ Issued: 2027-01-01T00:00:00.250Z";
     fn a_changed_message_is_invalid() {
         for (from, to, reason) in [
             ("Ada", "Eve", "invalid signature"),
+            ("24 hours", "1 year", "invalid signature"),
             ("T00:00", "T00:11", "the profile is dated in the future"),
             ("profiles/1", "profiles/2", "malformed profile"),
             ("Ada", "Ada\nStatus: Away", "malformed profile"),

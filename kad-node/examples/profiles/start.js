@@ -1,9 +1,9 @@
 // Builds the daemon, starts a local network of three gateways, and serves the pages until Ctrl-C.
 //
-// Usage: npm start -- [--port PORT] [--daemon PREBUILT_BINARY]
+// Usage: npm start -- [--port PORT] [--max-ttl SECONDS] [--daemon PREBUILT_BINARY]
 
 import { execFile, execFileSync, spawn } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -13,6 +13,8 @@ import * as esbuild from "esbuild";
 
 const NETWORK = "profiles";
 const GATEWAYS = 3;
+/** The most profiles and deletions that each gateway keeps alive. */
+const KEEP_LIMIT = 10_000;
 
 /** Compiles main.rs, and returns the path of the binary. */
 function buildDaemon() {
@@ -60,11 +62,15 @@ async function startDaemon(program, flags) {
 }
 
 /** Starts gateways for the pages at `port`, and waits until they have joined each other. */
-async function startNetwork(program, port) {
+async function startNetwork(program, port, maxTtl) {
   const directory = temporaryDirectory();
+  const config = join(directory, "config.toml");
+  writeFileSync(config, `[parameters]\nmax_ttl = "${maxTtl}s"\n`);
+
   const nodes = [];
   for (let number = 1; number <= GATEWAYS; number++) {
     const node = await startDaemon(program, [
+      `--config=${config}`,
       `--network=${NETWORK}`,
       `--data=${join(directory, String(number))}`,
       "--listen=127.0.0.1:0",
@@ -72,6 +78,7 @@ async function startNetwork(program, port) {
       `--gateway-dht=http://localhost:${port}`,
       `--gateway-dht=http://127.0.0.1:${port}`,
       "--gateway-write=100MB",
+      `--gateway-keep=${KEEP_LIMIT}`,
       ...nodes.map((peer) => `--bootstrap=${peer.addresses[0]}`),
     ]);
     nodes.push(node);
@@ -84,10 +91,10 @@ async function startNetwork(program, port) {
 }
 
 /** Serves web/, and bundles its scripts again whenever a page is loaded. */
-async function servePages(port, gateways) {
+async function servePages(port, clientOptions) {
   const bundler = await esbuild.context({
     entryPoints: ["web/publish.js", "web/watch.js"],
-    define: { CLIENT_OPTIONS: JSON.stringify({ network: NETWORK, gateways }) },
+    define: { CLIENT_OPTIONS: JSON.stringify(clientOptions) },
     bundle: true,
     format: "esm",
     outdir: "web/bundles",
@@ -103,18 +110,26 @@ function fail(error) {
 
 async function main() {
   const { values: options } = parseArgs({
-    options: { port: { type: "string", default: "8000" }, daemon: { type: "string" } },
+    options: {
+      port: { type: "string", default: "8000" },
+      "max-ttl": { type: "string", default: "604800" },
+      daemon: { type: "string" },
+    },
   });
   const port = Number(options.port);
+  const maxTtl = Number(options["max-ttl"]);
+  if (!Number.isSafeInteger(maxTtl) || maxTtl < 1) {
+    throw new Error("--max-ttl needs a number of seconds");
+  }
   const program = options.daemon ?? buildDaemon();
 
   // By default, a signal ends the process without its "exit" listeners.
   for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) {
     process.on(signal, () => process.exit());
   }
-  const nodes = await startNetwork(program, port);
+  const nodes = await startNetwork(program, port, maxTtl);
   const gateways = nodes.map((node) => `http://${node.gateway}`);
-  await servePages(port, gateways);
+  await servePages(port, { network: { name: NETWORK, maxTtl }, gateways });
 
   for (const node of nodes) {
     console.log(`gateway http://${node.gateway}  --data ${node.data}`);

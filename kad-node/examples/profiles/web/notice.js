@@ -9,7 +9,11 @@ export function showNotice(text, kind = "info") {
 }
 
 export function showError(error) {
+  showNotice(describe(error), "error");
+}
+
+export function describe(error) {
   // The errors of viem have a short message, and a KadError may have a hint.
   const message = error.shortMessage ?? error.message;
-  showNotice(error.hint ? `${message} (${error.hint})` : message, "error");
+  return error.hint ? `${message} (${error.hint})` : message;
 }

@@ -5,10 +5,22 @@
 
 import { bytesToBigInt, concat, hexToBytes, recoverMessageAddress, stringToBytes } from "viem";
 
-const HEADING = "Publish this profile for 24 hours on example.org/profiles/1";
-const MESSAGE = /^([^\n]*)\n\nName: ([^\n]*)\nStatus: ([^\n]*)\nAddress: (\w+)\nIssued: (\S+)$/;
+const PUBLISH = {
+  year: "Publish this profile for 1 year on example.org/profiles/1",
+  day: "Publish this profile for 24 hours on example.org/profiles/1",
+};
+const DELETE = "Delete my profile on example.org/profiles/1";
+const MESSAGE =
+  /^([^\n]*)\n\n(?:Name: ([^\n]*)\nStatus: ([^\n]*)\n)?Address: (\w+)\nIssued: (\S+)$/;
 
-const TTL_SECONDS = 24 * 60 * 60;
+const DAY_SECONDS = 24 * 60 * 60;
+/** The seconds for which a message is valid. A deletion has to outlast every earlier profile. */
+const VALIDITY = new Map([
+  [PUBLISH.year, 365 * DAY_SECONDS],
+  [PUBLISH.day, DAY_SECONDS],
+  [DELETE, 365 * DAY_SECONDS],
+]);
+
 const MAX_CLOCK_OFFSET_SECONDS = 10 * 60;
 const MAX_MESSAGE_BYTES = 1024;
 const SIGNATURE_BYTES = 65;
@@ -19,6 +31,7 @@ const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 export const profileType = {
   id: 16,
+  hasHorizon: true,
 
   async check(key, value, now) {
     const profile = parseProfile(value);
@@ -33,21 +46,29 @@ export const profileType = {
     if ((await recoverSigner(value)) !== profile.address) {
       throw new Error("invalid signature");
     }
-    return { version: BigInt(profile.issued.getTime()), expiry: issued + TTL_SECONDS };
+    return {
+      version: BigInt(profile.issued.getTime()),
+      expiry: issued + profile.validity,
+      isDeletion: profile.isDeletion,
+    };
   },
 };
 
+/** `duration` is "year" or "day". */
+export function signProfile(account, { name, status, duration }) {
+  return sign(account, [PUBLISH[duration], "", `Name: ${name}`, `Status: ${status}`]);
+}
+
+export function signDeletion(account) {
+  return sign(account, [DELETE, ""]);
+}
+
 /** Asks an account for its signature (EIP-191), and returns the key and the value of the record. */
-export async function signProfile(account, { name, status }) {
+async function sign(account, lines) {
   const address = account.address.toLowerCase();
-  const message = [
-    HEADING,
-    "",
-    `Name: ${name}`,
-    `Status: ${status}`,
-    `Address: ${address}`,
-    `Issued: ${new Date().toISOString()}`,
-  ].join("\n");
+  const message = [...lines, `Address: ${address}`, `Issued: ${new Date().toISOString()}`].join(
+    "\n",
+  );
 
   const signature = hexToBytes(await account.signMessage({ message }));
   // Some hardware wallets return a `v` of 0 or 1 instead of 27 or 28.
@@ -62,10 +83,14 @@ export function parseProfile(value) {
   const message = value.subarray(SIGNATURE_BYTES);
   const [, heading, name, status, address, time] = MESSAGE.exec(utf8.decode(message)) ?? [];
   const issued = new Date(time);
-  if (message.length > MAX_MESSAGE_BYTES || heading !== HEADING || issued.toJSON() !== time) {
+  const validity = VALIDITY.get(heading);
+  const isDeletion = heading === DELETE;
+
+  const fitsHeading = validity !== undefined && isDeletion === (name === undefined);
+  if (message.length > MAX_MESSAGE_BYTES || !fitsHeading || issued.toJSON() !== time) {
     throw new Error("malformed profile");
   }
-  return { name, status, address, issued };
+  return { name, status, address, issued, validity, isDeletion };
 }
 
 /** The address that has signed a value, or null if the signature is not in its canonical form. */

@@ -27,7 +27,7 @@ async function watch(address) {
 function showList({ items: [record], confirmed }) {
   card.hidden = !record;
   if (record) {
-    showProfile(parseProfile(record.value));
+    showProfile(parseProfile(record.value), record.expires);
   }
 
   if (!confirmed) {
@@ -39,12 +39,13 @@ function showList({ items: [record], confirmed }) {
   }
 }
 
-function showProfile({ name, status, address, issued }) {
+function showProfile({ name, status, address, issued }, validUntil) {
   // A signature does not make a stranger's text safe, so it is never inserted as HTML.
   card.querySelector("#name").textContent = name;
   card.querySelector("#status").textContent = status;
   card.querySelector("#signer").textContent = getAddress(address);
   card.querySelector("#issued").textContent = issued.toLocaleString();
+  card.querySelector("#horizon").textContent = validUntil.toLocaleString();
   card.style.setProperty("--hue", Number(BigInt(address) % 360n));
 }
 
