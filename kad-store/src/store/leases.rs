@@ -189,6 +189,25 @@ impl Store {
         Ok(())
     }
 
+    /// Ends the lease of a record, unless the record is kept. A kept record is then no longer signed again.
+    ///
+    /// # Errors
+    /// As for [`put`](Self::put).
+    pub fn stop_reissuing(&mut self, slot: &Slot) -> Result<(), StoreError> {
+        let Some(old) = self.entry_of(slot)?.filter(|old| old.is_kept) else {
+            return self.stop_republishing(slot, true);
+        };
+        let only_kept = Entry {
+            lease_ttl: Some(Duration::ZERO),
+            ..old
+        };
+        if only_kept != old {
+            self.check_batch([slot], 0)?;
+            self.change(*slot, Some(old), Some(only_kept), None);
+        }
+        Ok(())
+    }
+
     /// Whether storing a key-value pair without a lease ends the lease on `old`.
     ///
     /// Another version does, with two exceptions:

@@ -107,6 +107,17 @@ impl LocalStore<'_> {
             .boxed()
     }
 
+    /// Stops signing a record again. That ends its lease, unless this node keeps the record.
+    ///
+    /// # Errors
+    /// [`NodeError::Store`] if the store fails. A full disk does not prevent the call.
+    pub async fn stop_reissuing(self, slot: Slot) -> Result<(), NodeError> {
+        let storage = &self.node.inner.storage;
+        storage
+            .shrink(move |store| store.stop_reissuing(&slot))
+            .await
+    }
+
     /// Stops keeping a record, which stays until its holders drop it. Returns whether it was kept.
     ///
     /// # Errors

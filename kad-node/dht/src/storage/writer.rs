@@ -488,15 +488,14 @@ impl Writer {
 
     /// Ends a lease unless an application needs the record. Returns whether the lease has ended.
     pub(super) fn stop_republishing(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        let is_leased = self
-            .reader
-            .entry(slot)?
-            .is_some_and(|entry| entry.lease_ttl.is_some());
-        if !is_leased {
+        let entry = self.reader.entry(slot)?;
+        let Some(entry) = entry.filter(|entry| entry.lease_ttl.is_some()) else {
             return Ok(false);
-        }
+        };
 
-        for hook in self.hooks.iter() {
+        // No application needs the lease of a record that is only kept.
+        let is_only_kept = entry.is_kept && !entry.is_reissued();
+        for hook in self.hooks.iter().filter(|_| !is_only_kept) {
             let is_unneeded = self
                 .store
                 .update_meta(|meta| hook.on_lease_end(meta, slot))?;

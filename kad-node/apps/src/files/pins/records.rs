@@ -156,11 +156,9 @@ impl Names<'_> {
             Err(error) => return Err(error),
         };
 
-        // End the lease directly in the store. `LocalStore::end_lease` would refuse, because the
-        // name is still listed in `NAMES`.
+        // A keep continues with the tombstone, as an earlier version may have a horizon.
         let slot = Slot::new(self.record_key(name), Kind::Signed);
-        let end_lease = move |store: &mut Store| store.stop_republishing(&slot, true);
-        node.internals().storage().shrink(end_lease).await?;
+        node.local_store().stop_reissuing(slot).await?;
         self.set_row(name, None).await?;
 
         let deleted = node
