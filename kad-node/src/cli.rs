@@ -115,7 +115,7 @@ enum Command {
     Run(Box<run::Args>),
     #[command(flatten)]
     KeyValue(key_value::Command),
-    /// Write, read, watch or delete a signed record, which only its owner can change
+    /// Write, read, watch, keep or delete a signed record, which only its owner can change
     #[command(subcommand)]
     Record(record::Command),
     /// Announce that this node provides a topic or a key

@@ -92,7 +92,7 @@
 //! - Every channel and queue is bounded, and has a defined behaviour when it is full.
 //! - If one of the node's long-running tasks panics or exits, the node [stops](Node::stopped) and
 //!   [reports the cause](Node::failure).
-//! - Extending the TTL of a signed record requires its signing key.
+//! - Only its owner can extend a signed record beyond the TTL or the horizon that it has signed.
 //!
 //! # Learning more
 //!

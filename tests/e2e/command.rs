@@ -21,6 +21,7 @@ mod histories;
 mod hostile;
 mod identity;
 mod isolation;
+mod keeping;
 mod key_value;
 mod load;
 mod log;

@@ -201,8 +201,8 @@ impl From<NodeError> for Problem {
             }
             NodeError::TooManyBans(_) | NodeError::NoSecret => problem(Code::Conflict),
             NodeError::TtlTooShort { .. } => problem(Code::NetworkLimit),
-            NodeError::Record(RecordError::BadHorizon) => problem(Code::InvalidRequest)
-                .with_hint("give either --ttl, or a --horizon such as 90d or 1y"),
+            NodeError::Record(RecordError::BadHorizon) => problem(Code::NetworkLimit)
+                .with_hint("give a --horizon of at most 10y"),
             NodeError::Record(RecordError::InstanceTooLong) => problem(Code::InvalidRequest),
             NodeError::NothingToKeep => problem(Code::NotFound),
             NodeError::IncompleteList => problem(Code::QuorumNotMet)

@@ -31,6 +31,8 @@ const NODE: &str = "^([0-9a-fA-F]{64}|[a-z0-9][a-z0-9_-]{0,62})$";
     GetOutcome,
     Health,
     Imported,
+    KeptRecord,
+    KeptRecords,
     Leases,
     Leaving,
     Left,
@@ -175,17 +177,25 @@ fn operations() -> Vec<Operation> {
         op("get /v1/records/{record}", "getRecord", "Read the value of a signed record; its ETag is its version")
             .query::<ReadQuery>().bytes(200).cached(),
         op("put /v1/records/{record}", "putRecord", "Sign and store the body, of up to 64 KiB, as the next version")
-            .query::<WriteQuery>().conditional().body().json::<Written>(200),
+            .query::<PutRecordQuery>().conditional().body().json::<Written>(200),
         op("delete /v1/records/{record}", "deleteRecord", "Delete a signed record")
             .query::<QuorumQuery>().conditional().json::<Written>(200),
         op("get /v1/records/{record}/watch", "watchRecord", "Events: record (Record), problem (Problem), recovered")
             .query::<WatchQuery>().resumable(),
 
+        op("get /v1/kept", "listKept", "List the signed records that this node keeps alive")
+            .query::<KeptQuery>().json::<KeptRecords>(200),
+        op("get /v1/kept/{record}", "getKept", "Show a record that this node keeps alive").json::<KeptRecord>(200),
+        op("put /v1/kept/{record}", "keepRecord", "Keep the newest version of a signed record alive, without its key")
+            .json::<KeptRecord>(200),
+        op("delete /v1/kept/{record}", "stopKeeping", "Stop keeping a record, which stays until its holders drop it")
+            .json::<KeptRecord>(200),
+
         op("get /v1/providers/{topic}", "listProviders", "List providers").query::<ProvidersQuery>().json::<Providers>(200),
         op("put /v1/providers/{topic}", "provide", "Announce this node, with the body as a payload of up to 1 KiB")
-            .query::<WriteQuery>().body().json::<Written>(200),
+            .query::<ProvideQuery>().body().json::<Written>(200),
         op("delete /v1/providers/{topic}", "stopProviding", "Withdraw the announcement")
-            .query::<QuorumQuery>().json::<Written>(200),
+            .query::<WithdrawQuery>().json::<Written>(200),
         op("get /v1/providers/{topic}/watch", "watchProviders", "Events: providers (Providers), problem (Problem), recovered")
             .query::<WatchProvidersQuery>().events(),
 
@@ -270,7 +280,7 @@ impl Operation {
                     ("key", _) if id == "lookup" => {
                         ("A key, a node id, a member, the name of a record, a topic, or the key of a pair.", None)
                     }
-                    ("record", "get") => (
+                    ("record", _) if method == "get" || path.starts_with("/v1/kept") => (
                         "A key, `NAME`, `NAME@MEMBER` or `NAME@OWNER_ID`.",
                         Some(&*key_or_name),
                     ),

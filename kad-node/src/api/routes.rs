@@ -7,6 +7,7 @@ mod damaged;
 mod events;
 mod files;
 mod import;
+mod kept;
 mod key_value;
 mod leases;
 mod lookups;
@@ -92,6 +93,8 @@ pub(super) fn all(api: &Api) -> Router<Api> {
         .route("/v1/records", post(records::put_signed))
         .route("/v1/records/{record}", get(records::get).put(records::put).delete(records::delete))
         .route("/v1/records/{record}/watch", get(records::watch))
+        .route("/v1/kept", get(kept::list))
+        .route("/v1/kept/{record}", get(kept::get).put(kept::start).delete(kept::stop))
         .route("/v1/providers/{topic}", get(providers::list).put(providers::add).delete(providers::remove))
         .route("/v1/providers/{topic}/watch", get(providers::watch))
         .route("/v1/leases", get(leases::list))
@@ -141,10 +144,10 @@ impl Api {
     /// Fails if the node would not keep a pin.
     fn check_lasting(&self) -> Result<(), Problem> {
         if self.shared.options.is_temporary {
-            Err(
-                Problem::invalid("pins, names and republications need a running node")
-                    .with_hint("start a node with 'kad-node run', and leave out --bootstrap"),
+            Err(Problem::invalid(
+                "pins, names, kept records and republications need a running node",
             )
+            .with_hint("start a node with 'kad-node run', and leave out --bootstrap"))
         } else {
             Ok(())
         }
@@ -181,6 +184,8 @@ impl Api {
             republished: outlasts_writer.is_some(),
             outlasts_writer_s: outlasts_writer.map(|time| time.as_secs()),
             expires: Timestamp::unless_never(stored.expires),
+            horizon: stored.horizon.map(Timestamp),
+            kept: false,
         }
     }
 }

@@ -5,6 +5,7 @@
 mod batches;
 mod browsers;
 mod files;
+mod kept;
 mod members;
 mod node;
 mod pairs;
@@ -18,6 +19,7 @@ mod time;
 pub(crate) use self::batches::*;
 pub(crate) use self::browsers::*;
 pub(crate) use self::files::*;
+pub(crate) use self::kept::*;
 pub(crate) use self::members::*;
 pub(crate) use self::node::*;
 pub(crate) use self::pairs::*;
@@ -44,6 +46,9 @@ pub(crate) const KEY_HEADER: &str = "kad-key";
 
 /// The response header with the time at which a pair or a signed record expires, as in RFC 3339.
 pub(crate) const EXPIRES_HEADER: &str = "kad-expires";
+
+/// The response header with the horizon of a signed record, as in RFC 3339.
+pub(crate) const HORIZON_HEADER: &str = "kad-horizon";
 
 /// The response header with the id of the node that has written a key-value pair.
 pub(crate) const WRITER_HEADER: &str = "kad-writer";

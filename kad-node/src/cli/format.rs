@@ -95,7 +95,13 @@ pub(crate) fn time_left(time: Timestamp) -> String {
 
 /// Seconds, rounded to the largest unit of which they make about two.
 pub(crate) fn duration(seconds: u64) -> String {
-    let mut units = [(86_400, "day"), (3600, "hour"), (60, "minute")].into_iter();
+    let mut units = [
+        (31_557_600, "year"),
+        (86_400, "day"),
+        (3600, "hour"),
+        (60, "minute"),
+    ]
+    .into_iter();
     let (length, unit) = units
         .find(|(length, _)| seconds >= length * 19 / 10)
         .unwrap_or((1, "second"));

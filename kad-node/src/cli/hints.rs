@@ -8,6 +8,9 @@ const MISSING_VALUE: &str = "give a VALUE after the KEY, or - for standard input
 
 const MISSING_RECORD_VALUE: &str = "give a VALUE after the NAME, or - for standard input";
 
+const KEEPER: &str = "only a running node keeps records: start a node with 'kad-node run', and \
+    leave out --bootstrap";
+
 const PAIRS: &str = "for key-value pairs, use 'kad-node put KEY VALUE', 'kad-node get KEY' or \
     'kad-node rm KEY'";
 
@@ -61,6 +64,9 @@ pub(crate) fn for_usage_error(
             match path {
                 [name] => for_file_flag(root, name, new_name(&flag).unwrap_or(&flag))
                     .or_else(|| for_old_name(&flag)),
+                ["record", "keep" | "kept" | "unkeep"] if flag == "--bootstrap" => {
+                    Some(KEEPER.to_owned())
+                }
                 _ => for_old_name(&flag),
             }
         }

@@ -7,11 +7,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytesize::ByteSize;
 use kad_core::{Key, UnixTime};
 
-use crate::Peer;
 use crate::api::types::Timestamp;
 use crate::files::Parity;
 use crate::files::pins::MAX_KEEP;
 use crate::net::Scope;
+use crate::{MAX_HORIZON, Peer};
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
@@ -31,6 +31,13 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
         return Err("the shortest duration is 1s".to_owned());
     }
     Ok(duration)
+}
+
+/// The time for which a signed record is valid.
+pub(crate) fn parse_horizon(text: &str) -> Result<Duration, String> {
+    let horizon = humantime::parse_duration(text).ok();
+    let valid = horizon.filter(|horizon| (Duration::from_secs(1)..=MAX_HORIZON).contains(horizon));
+    valid.ok_or_else(|| "give a duration of 1s to 10y, such as 90d or 1y".to_owned())
 }
 
 /// A time in UTC, a date for its beginning, or a duration for that long ago.
@@ -169,6 +176,15 @@ mod tests {
         }
         for text in ["", "24", "0s", "10ms", "-1h", "soon"] {
             assert!(parse_duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_horizon_has_at_most_ten_years() {
+        assert_eq!(parse_horizon("10y"), Ok(MAX_HORIZON));
+        assert_eq!(parse_horizon("3652d"), parse_duration("3652 days"));
+        for text in ["0y", "11y", "3653d", "10y 1s", "1"] {
+            assert!(parse_horizon(text).is_err(), "{text}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! `provide` and `providers`: announces and finds the nodes that provide a topic or a key.
 
-use kad_core::record::MAX_PROVIDER_PAYLOAD;
+use kad_core::record::{MAX_INSTANCE, MAX_PROVIDER_PAYLOAD};
 
-use crate::api::types::{Code, Providers, ProvidersQuery};
+use crate::api::types::{Code, ProvideQuery, Providers, ProvidersQuery, WithdrawQuery};
 use crate::cli::arguments::{JoinArgs, ReadQuorumArgs, WriteQuorumArgs};
 use crate::cli::client::events::Watch;
 use crate::cli::client::{Client, PAGE_SIZE, segment};
@@ -19,9 +19,10 @@ use crate::cli::untrusted::Untrusted;
 Examples:
   kad-node provide my-service --payload http://192.0.2.7:8080
   kad-node provide my-service --ttl 30s --republish
+  kad-node provide my-service --instance 8081 --payload http://192.0.2.7:8081
   kad-node provide my-service --withdraw
 
-A node has one announcement for each topic, and republishes it until it is withdrawn. By default, a topic outlasts its node \
+A node has one announcement for each topic and instance, and republishes it until it is withdrawn. By default, a topic outlasts its node \
 by at most 10 minutes, and a key by 24 hours.")]
 pub(crate) struct ProvideArgs {
     /// Any text as a topic, or the key of a file
@@ -30,6 +31,10 @@ pub(crate) struct ProvideArgs {
     /// Text for readers, such as a URL: at most 1024 bytes
     #[arg(long, value_name = "TEXT", value_parser = |text: &str| parse_short(text, MAX_PROVIDER_PAYLOAD))]
     payload: Option<String>,
+    /// Name of one of several instances behind this node, each with its own announcement: at most 64
+    /// bytes
+    #[arg(long, value_name = "NAME", value_parser = |text: &str| parse_short(text, MAX_INSTANCE))]
+    instance: Option<String>,
     /// Withdraw the announcement
     #[arg(long, conflicts_with_all = ["payload", "ttl", "republish"])]
     withdraw: bool,
@@ -69,23 +74,40 @@ fn url(topic: &str) -> String {
 pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
     let session = args.signer.open().await?;
     let url = url(&args.topic);
+    let write = args.ttl.query(&args.quorum);
+    let instance = args.instance.filter(|name| !name.is_empty());
     if args.withdraw {
-        let text = format!(
+        let mut text = format!(
             "withdrew the announcement of {}",
             Untrusted(args.topic.as_bytes())
         );
-        let query = args.quorum.query();
+        if let Some(instance) = &instance {
+            text += &format!(" for the instance {}", Untrusted(instance.as_bytes()));
+        }
+        let query = WithdrawQuery {
+            instance,
+            quorum: write.quorum,
+            wait_for_all: write.wait_for_all,
+        };
         return signed::write(session, |client| client.delete(url).query(&query), |_| text).await;
     }
+
+    let removal = match &instance {
+        Some(name) => format!("kad-node provide --withdraw --instance {name}"),
+        None => "kad-node provide --withdraw".to_owned(),
+    };
+    let query = ProvideQuery {
+        instance,
+        ttl: write.ttl,
+        republish: write.republish,
+        quorum: write.quorum,
+        wait_for_all: write.wait_for_all,
+    };
+    let payload = args.payload.unwrap_or_default();
     signed::write(
         session,
-        |client| {
-            client
-                .put(url)
-                .query(&args.ttl.query(&args.quorum))
-                .body(args.payload.unwrap_or_default())
-        },
-        |written| signed::describe(written, "kad-node provide --withdraw"),
+        |client| client.put(url).query(&query).body(payload),
+        |written| signed::describe(written, &removal),
     )
     .await
 }
@@ -155,7 +177,11 @@ fn table(found: &Providers) -> String {
     if found.providers.is_empty() {
         return "no providers".to_owned();
     }
-    let mut table = Columns::with_head(&[
+    let has_instances = found
+        .providers
+        .iter()
+        .any(|provider| provider.instance.is_some());
+    let mut head = vec![
         if found.providers[0].name.is_some() {
             "member"
         } else {
@@ -164,7 +190,12 @@ fn table(found: &Providers) -> String {
         "addresses",
         "expires in",
         "payload",
-    ]);
+    ];
+    if has_instances {
+        head.insert(1, "instance");
+    }
+
+    let mut table = Columns::with_head(&head);
     for provider in &found.providers {
         let addresses = if provider.addresses.is_empty() {
             "-".to_owned()
@@ -172,12 +203,13 @@ fn table(found: &Providers) -> String {
             provider.addresses.join(", ")
         };
         let payload = Untrusted(&provider.payload.to_bytes().unwrap_or_default()).to_string();
-        table.row([
-            provider.name.as_ref().unwrap_or(&provider.id),
-            &addresses,
-            &time_left(provider.expires),
-            &payload,
-        ]);
+        let expires = time_left(provider.expires);
+        let id = provider.name.as_ref().unwrap_or(&provider.id);
+        let mut row = vec![id.as_str(), &addresses, &expires, &payload];
+        if has_instances {
+            row.insert(1, provider.instance.as_deref().unwrap_or("-"));
+        }
+        table.row(row);
     }
     table.to_string()
 }

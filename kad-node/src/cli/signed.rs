@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::UnixTime;
-use crate::api::types::{Ttl, WriteQuery, Written};
+use crate::api::types::{Timestamp, Ttl, WriteQuery, Written};
 use crate::cli::arguments::{JoinArgs, WriteQuorumArgs};
 use crate::cli::client::{Client, Request};
 use crate::cli::daemon;
@@ -80,8 +80,54 @@ pub(crate) fn describe(written: &Written, removal: &str) -> String {
     }
     text.field("key", &written.key);
     let end = daemon::rename_commands(&format!("'{removal}'"));
-    describe_replicas(&mut text, written, &end);
+    let Some(horizon) = written.horizon else {
+        describe_replicas(&mut text, written, &end);
+        return text.to_string();
+    };
+
+    text.field("replicas", format::replicas(&written.replicas));
+    text.field("horizon", until(horizon));
+    if let Some(expires) = end_without_keeper(written) {
+        text.field(
+            "expires",
+            format!("{}, unless a node keeps it", until(expires)),
+        );
+        text.field("keeper", format!("none here; {}", keep_remedy(written)));
+    } else if !written.kept {
+        text.field(
+            "keeper",
+            "not needed; its holders store it until the horizon",
+        );
+    } else if let Some(seconds) = written
+        .outlasts_writer_s
+        .filter(|_| written.expires != written.horizon)
+    {
+        let outlasts = format::duration(seconds);
+        text.field(
+            "keeper",
+            format!("this node; without a keeper, the record lasts at least {outlasts}"),
+        );
+    } else {
+        text.field("keeper", "this node");
+    }
     text.to_string()
+}
+
+/// When the holders drop a record before its horizon, if this node does not keep it.
+pub(crate) fn end_without_keeper(written: &Written) -> Option<Timestamp> {
+    let horizon = written.horizon?;
+    written
+        .expires
+        .filter(|expires| !written.kept && expires.0 < horizon.0)
+}
+
+/// Says how a record gets a keeper.
+pub(crate) fn keep_remedy(written: &Written) -> String {
+    let record = written.name.as_ref().unwrap_or(&written.key);
+    format!(
+        "on a running node, run '{} record keep {record}'",
+        daemon::name()
+    )
 }
 
 /// Adds the replicas and the TTL of a write. `end` is the event that ends its republication.

@@ -130,6 +130,7 @@ fn an_obviously_wrong_command_gets_a_hint_that_names_the_right_command() {
         ("help crawl", "'kad-node admin crawl'"),
         ("connect web", "'kad-node service connect'"),
         ("record put state", "- for standard input"),
+        ("record keep state --bootstrap HOST", "running node"),
         ("run --network-kind own", "'cluster'"),
         ("run --copies 3", "'--replication-factor'"),
         ("file put notes.txt --min-copies 2", "'--quorum'"),

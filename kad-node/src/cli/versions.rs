@@ -6,7 +6,7 @@ use axum::http::header::ETAG;
 use axum::response::Response;
 
 use crate::api::types::{
-    CONFIRMED_HEADER, EXPIRES_HEADER, KEY_HEADER, Record, Value, WRITER_HEADER,
+    CONFIRMED_HEADER, EXPIRES_HEADER, HORIZON_HEADER, KEY_HEADER, Record, Value, WRITER_HEADER,
 };
 use crate::cli::client::events::Watch;
 use crate::cli::client::{Client, read_body, read_header};
@@ -36,10 +36,9 @@ pub(crate) async fn print(response: Response) -> CommandResult {
     let text = |text: &str| Some(text.to_owned());
     let key = read_header(&response, KEY_HEADER, text)?;
     let version = read_header(&response, ETAG, |tag| tag.trim_matches('"').parse().ok())?;
-    let expires = read_header(&response, EXPIRES_HEADER, |time| {
-        time.to_owned().try_into().ok()
-    })
-    .ok();
+    let time = |text: &str| text.to_owned().try_into().ok();
+    let expires = read_header(&response, EXPIRES_HEADER, time).ok();
+    let horizon = read_header(&response, HORIZON_HEADER, time).ok();
     let writer = read_header(&response, WRITER_HEADER, text).ok();
     let confirmed = read_header(&response, CONFIRMED_HEADER, |flag| flag.parse().ok())?;
     let value = read_body(response).await?;
@@ -63,6 +62,7 @@ pub(crate) async fn print(response: Response) -> CommandResult {
         writer,
         value: Value::new(&value),
         expires,
+        horizon,
     };
     Ok(Output::new(record, lines.join("\n")))
 }
@@ -132,8 +132,13 @@ fn summary(record: &Record) -> String {
         .writer
         .as_ref()
         .map(|writer| format!(", written by {writer:.8}"));
+    let end = if record.horizon.is_some() {
+        "horizon"
+    } else {
+        "expires"
+    };
     format!(
-        "version {version} \"{}\", {}{}, expires {}",
+        "version {version} \"{}\", {}{}, {end} {}",
         Untrusted(shown.as_bytes()),
         counted(value.len() as u64, "byte"),
         writer.unwrap_or_default(),

@@ -37,7 +37,7 @@ pub(super) async fn list(
             break;
         }
         last_key = Some(entry.key);
-        leases.extend(describe(&entry));
+        leases.extend(describe(&entry, api.is_kept(&entry).await?));
     }
 
     let warning = (api.node.local_store().count_damaged() > 0).then(|| {
@@ -51,12 +51,15 @@ pub(super) async fn list(
 }
 
 pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<Leases> {
-    let entries: Vec<Entry> = api
+    let mut entries: Vec<Entry> = api
         .node
         .local_store()
         .leases(key..=key)
         .try_collect()
         .await?;
+    // The list of leases has no deletions, but a kept deletion is republished too.
+    let kept = api.kept(key).await?.map(|kept| kept.entry);
+    entries.extend(kept.filter(|entry| entry.is_deletion));
     if entries.is_empty() {
         let problem = Problem::new(
             Code::NotFound,
@@ -69,13 +72,13 @@ pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<L
 
     let mut leases = Vec::new();
     for entry in &entries {
+        let is_kept = api.is_kept(entry).await?;
         if api.node.local_store().end_lease(entry.slot()).await? {
-            leases.extend(describe(entry));
+            leases.extend(describe(entry, is_kept));
         }
     }
     if leases.is_empty() {
-        let problem = Problem::new(Code::Conflict, "the record publishes the name of a file");
-        return Err(problem.with_hint("'kad-node file pin rm NAME' removes the name"));
+        return Err(needed_by_name());
     }
     Ok(Json(Leases {
         leases,
@@ -84,8 +87,13 @@ pub(super) async fn end(State(api): State<Api>, Path(key): Path<Key>) -> Reply<L
     }))
 }
 
+pub(super) fn needed_by_name() -> Problem {
+    Problem::new(Code::Conflict, "the record publishes the name of a file")
+        .with_hint("'kad-node file pin rm NAME' removes the name")
+}
+
 /// `None` for an immutable value, which the node does not list as a lease.
-fn describe(entry: &Entry) -> Option<Lease> {
+fn describe(entry: &Entry, is_kept: bool) -> Option<Lease> {
     let kind = match entry.kind {
         Kind::Immutable => return None,
         Kind::KeyValue => LeaseKind::Pair,
@@ -93,7 +101,7 @@ fn describe(entry: &Entry) -> Option<Lease> {
         Kind::Provider => LeaseKind::Announcement,
         Kind::Application(_) => LeaseKind::Typed,
     };
-    let has_name = kind != LeaseKind::Announcement;
+    let has_name = kind != LeaseKind::Announcement || !entry.name.is_empty();
     Some(Lease {
         key: entry.key.to_string(),
         kind,
@@ -101,5 +109,6 @@ fn describe(entry: &Entry) -> Option<Lease> {
         name_base64: has_name.then(|| BASE64_STANDARD.encode(&entry.name)),
         version: entry.version,
         expires: Timestamp(entry.expires),
+        kept: is_kept,
     })
 }

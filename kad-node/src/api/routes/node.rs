@@ -212,10 +212,8 @@ pub(super) async fn forget(State(api): State<Api>, Path(peer): Path<NameOrId>) -
 
 /// Hands this node's records over and leaves the network. If the client disconnects, the request is
 /// cancelled and the node stays.
-pub(super) async fn leave(
-    State(Api { node, shared }): State<Api>,
-    Query(query): Query<LeaveQuery>,
-) -> Reply<Left> {
+pub(super) async fn leave(State(api): State<Api>, Query(query): Query<LeaveQuery>) -> Reply<Left> {
+    let Api { node, shared } = &api;
     if query.confirm.parse() != Ok(node.id()) {
         return Err(Problem::new(
             Code::Conflict,
@@ -231,7 +229,8 @@ pub(super) async fn leave(
             .await?
             .pins
             .is_empty();
-    let has_leases = node.local_store().leases(..).try_next().await?.is_some();
+    let has_leases = has_own_leases(&api).await?;
+    let has_kept = node.signed().kept().try_next().await?.is_some();
 
     let mut sent = 0;
     let mut warnings = Vec::new();
@@ -250,7 +249,7 @@ pub(super) async fn leave(
         let census = leaving.await?;
         sent = census.sent;
         warnings.extend(short_of_space_warning(census.short_of_space));
-        warnings.extend(last_holder_warning(&node).await?);
+        warnings.extend(last_holder_warning(node).await?);
     }
     shared.has_left.send_replace(true);
 
@@ -258,9 +257,12 @@ pub(super) async fn leave(
         node within 12 hours";
     let unleased = "this node no longer republishes its pairs, records and announcements; write them \
         again on another node before they expire";
+    let unkept = "the signed records that this node has kept lose their keeper; run 'kad-node record keep \
+        KEY' on another node before their holders drop them";
     let warnings = warnings
         .into_iter()
         .chain(has_leases.then(|| unleased.to_owned()))
+        .chain(has_kept.then(|| unkept.to_owned()))
         .chain(has_pins.then(|| unpinned.to_owned()))
         .chain(node.members().name_of(node.id()).map(|name| {
             format!(
@@ -274,6 +276,17 @@ pub(super) async fn leave(
         keeps_pins: node.is_member(),
         warning: warnings.reduce(|first, second| format!("{first}; {second}")),
     }))
+}
+
+/// Whether the node republishes a record that another node would have to write again.
+async fn has_own_leases(api: &Api) -> Result<bool, NodeError> {
+    let mut leases = api.node.local_store().leases(..);
+    while let Some(lease) = leases.try_next().await? {
+        if !api.is_kept(&lease).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The warning for a network in which only one storing node answers.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api::types::{Problem, QuorumQuery, WriteQuery};
+use crate::api::types::{Code, Problem, QuorumQuery, WriteQuery};
 use crate::api::{Api, extract};
 use crate::operations::PutMany;
 use crate::operations::kind::{HasLease, HasTtl};
@@ -78,8 +78,20 @@ impl Api {
     pub(super) async fn signed_options(
         &self,
         query: &WriteQuery,
+        has_horizon: bool,
     ) -> Result<WriteParameters, Problem> {
-        self.lasting_options(query, Self::is_trusted).await
+        if has_horizon && query.ttl.is_some() {
+            let detail = "a signed record takes either a TTL or a horizon";
+            return Err(Problem::new(Code::Conflict, detail));
+        }
+
+        let mut options = self.lasting_options(query, Self::is_trusted).await?;
+        if has_horizon {
+            options.ttl = None;
+            // Trusted nodes store the record until its horizon without a keeper.
+            options.republish &= query.republish.is_some() || !self.is_trusted();
+        }
+        Ok(options)
     }
 
     /// The options of a record that needs no TTL if it `may_last`, which is known once the node has joined.

@@ -6,8 +6,9 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::{StreamExt as _, stream};
-use kad_core::record::MAX_PROVIDER_PAYLOAD;
+use kad_core::record::{MAX_PROVIDER_PAYLOAD, provider_subkey};
 use kad_core::{Key, Listing};
 
 use super::Reply;
@@ -18,8 +19,8 @@ use crate::api::extract::{self, Path, Query, small_body};
 use crate::api::server::Connection;
 use crate::api::status::addresses;
 use crate::api::types::{
-    Problem, Provider, Providers, ProvidersQuery, QuorumQuery, Timestamp, Value,
-    WatchProvidersQuery, WriteQuery, Written,
+    Problem, ProvideQuery, Provider, Providers, ProvidersQuery, QuorumQuery, Timestamp, Value,
+    WatchProvidersQuery, WithdrawQuery, WriteQuery, Written,
 };
 use crate::local_store::Slot;
 use crate::{AppNode, DEFAULT_TTL, Kind, NodeError, topic_key};
@@ -76,21 +77,33 @@ pub(super) async fn watch(
 pub(super) async fn add(
     State(api): State<Api>,
     Path(topic): Path<String>,
-    Query(query): Query<WriteQuery>,
+    Query(query): Query<ProvideQuery>,
     body: Body,
 ) -> Reply<Written> {
     let (key, ttl) = parse(&topic);
     let signer = api.signer();
     let payload = small_body(body, MAX_PROVIDER_PAYLOAD).await?;
-    let options = api.write_options(&query, ttl).await?;
+    let write = WriteQuery {
+        ttl: query.ttl,
+        republish: query.republish,
+        quorum: query.quorum,
+        wait_for_all: query.wait_for_all,
+    };
+    let options = api.write_options(&write, ttl).await?;
+
+    let instance = query.instance.unwrap_or_default();
     let announcement = api.node.providers().announce(key).owner(signer);
-    let stored = options.apply(announcement).payload(payload).await?;
+    let stored = options
+        .apply(announcement)
+        .instance(&instance)
+        .payload(payload)
+        .await?;
     if !options.republish {
         // A new announcement alone does not end the lease of its predecessor.
         let slot = Slot {
             key,
             kind: Kind::Provider,
-            subkey: signer.node_id().into(),
+            subkey: provider_subkey(signer.node_id(), instance.as_bytes()),
         };
         let ended = api.node.local_store().end_lease(slot).await;
         ended.map_err(NodeError::unconfirmed)?;
@@ -101,26 +114,36 @@ pub(super) async fn add(
 pub(super) async fn remove(
     State(api): State<Api>,
     Path(topic): Path<String>,
-    Query(query): Query<QuorumQuery>,
+    Query(query): Query<WithdrawQuery>,
 ) -> Reply<Written> {
     let (key, _) = parse(&topic);
     let withdrawal = api.node.providers().withdraw(key).owner(api.signer());
-    let stored = api.write_with_quorum(withdrawal, query).await?;
+    let withdrawal = withdrawal.instance(query.instance.unwrap_or_default());
+    let write = QuorumQuery {
+        quorum: query.quorum,
+        wait_for_all: query.wait_for_all,
+    };
+    let stored = api.write_with_quorum(withdrawal, write).await?;
     Ok(Json(api.written(&stored, api.signer().node_id())))
 }
 
 pub(super) fn describe(node: &AppNode, key: Key, providers: Listing<crate::Provider>) -> Providers {
     let complete = providers.is_complete;
     let confirmed = providers.is_confirmed;
-    let providers = providers.into_iter().map(|provider| Provider {
-        id: provider.id.to_string(),
-        name: node
-            .members()
-            .name_of(provider.id)
-            .map(|name| name.to_string()),
-        addresses: provider.address.as_ref().map(addresses).unwrap_or_default(),
-        payload: Value::new(&provider.payload),
-        expires: Timestamp(provider.expires),
+    let providers = providers.into_iter().map(|provider| {
+        let instance = Some(&provider.instance).filter(|name| !name.is_empty());
+        Provider {
+            id: provider.id.to_string(),
+            name: node
+                .members()
+                .name_of(provider.id)
+                .map(|name| name.to_string()),
+            instance: instance.map(|name| String::from_utf8_lossy(name).into_owned()),
+            instance_base64: instance.map(|name| BASE64_STANDARD.encode(name)),
+            addresses: provider.address.as_ref().map(addresses).unwrap_or_default(),
+            payload: Value::new(&provider.payload),
+            expires: Timestamp(provider.expires),
+        }
     });
     Providers {
         key: key.to_string(),

@@ -1,5 +1,7 @@
 //! `/v1/records`: signed records. The entity tag of a record is its version.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
@@ -12,7 +14,7 @@ use futures::future::ready;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kad_core::record::{MAX_RECORD, MAX_SIGNED_VALUE, RawRecord, Slot};
-use kad_core::{Key, Kind, NodeId, RecordError, UnixTime};
+use kad_core::{ErrorChain, Key, Kind, NodeId, RecordError, UnixTime};
 
 use super::events::{self, event};
 use super::options::quorum;
@@ -22,13 +24,13 @@ use crate::api::content::is_unmodified;
 use crate::api::extract::{Query, RecordPath, Target, header, parse, small_body};
 use crate::api::server::Connection;
 use crate::api::types::{
-    CONFIRMED_HEADER, Code, EXPIRES_HEADER, KEY_HEADER, Problem, QuorumQuery, ReadQuery, Record,
-    Timestamp, Value, WatchQuery, WriteQuery, Written,
+    CONFIRMED_HEADER, Code, EXPIRES_HEADER, HORIZON_HEADER, KEY_HEADER, Problem, PutRecordQuery,
+    QuorumQuery, ReadQuery, Record, Timestamp, Value, WatchQuery, WriteQuery, Written,
 };
 use crate::files::Name;
 use crate::files::pins::{PinError, Version};
 use crate::members::NameOrId;
-use crate::{Change, NodeError, SignedValue};
+use crate::{Change, DEFAULT_TTL, NodeError, SignedValue, Stored};
 
 pub(super) async fn get(
     State(api): State<Api>,
@@ -56,14 +58,20 @@ pub(super) async fn get(
             ));
         }
     };
-    Ok(respond_with_value(
+    let horizon = horizon_of(&record).map(|time| [(HORIZON_HEADER, time.to_string())]);
+    let response = respond_with_value(
         &headers,
         key,
         record.version,
         record.expires,
         record.is_confirmed,
         record.value,
-    ))
+    );
+    Ok((horizon, response).into_response())
+}
+
+fn horizon_of(record: &SignedValue) -> Option<Timestamp> {
+    record.has_horizon.then_some(Timestamp(record.expires))
 }
 
 /// Sends a value with its version as the entity tag, unless the client has that version.
@@ -114,6 +122,7 @@ pub(super) async fn watch(
 pub(super) fn signed_record(key: Key, record: &SignedValue) -> Record {
     Record {
         confirmed: record.is_confirmed,
+        horizon: horizon_of(record),
         ..Record::written(key, record.version, &record.value, Some(record.expires))
     }
 }
@@ -164,6 +173,7 @@ impl Record {
             writer: None,
             value: Value::new(value),
             expires: expires.and_then(Timestamp::unless_never),
+            horizon: None,
         }
     }
 }
@@ -195,12 +205,13 @@ fn versions(
 pub(super) async fn put(
     State(api): State<Api>,
     RecordPath(name): RecordPath<Name>,
-    Query(query): Query<WriteQuery>,
+    Query(query): Query<PutRecordQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let value = small_body(body, MAX_SIGNED_VALUE.min(api.node.rules().max_value)).await?;
-    write(&api, &name, Some(&value), &query, &headers).await
+    let horizon = query.horizon.map(|horizon| horizon.0);
+    write(&api, &name, Some(&value), horizon, &query.into(), &headers).await
 }
 
 pub(super) async fn delete(
@@ -209,7 +220,7 @@ pub(super) async fn delete(
     Query(query): Query<QuorumQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    write(&api, &name, None, &query.into(), &headers).await
+    write(&api, &name, None, None, &query.into(), &headers).await
 }
 
 /// Writes a signed record, or deletes it if `value` is `None`.
@@ -217,6 +228,7 @@ async fn write(
     api: &Api,
     name: &Name,
     value: Option<&[u8]>,
+    horizon: Option<Duration>,
     query: &WriteQuery,
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
@@ -238,44 +250,74 @@ async fn write(
         ));
     }
 
-    let put = api.signed_options(query).await?;
+    let put = api.signed_options(query, horizon.is_some()).await?;
+    let was_kept = !put.republish && api.kept(name.key(signer.node_id())).await?.is_some();
     let salt = name.salt().as_bytes();
     let stored = match value {
         Some(value) => {
             let write = node.signed().put(salt, value).owner(signer);
-            put.apply(write).expected(expected).await
+            put.apply(write).horizon(horizon).expected(expected).await
         }
         None => {
             let deletion = node.signed().delete(salt).owner(signer);
             put.apply_quorum(deletion).expected(expected).await
         }
     };
-    let stored = stored.map_err(|error| match error {
-        NodeError::Conflict { .. } if expected.is_some() => {
-            Problem::new(Code::PreconditionFailed, error)
-        }
-        _ => error.into(),
-    })?;
+    let stored = stored.map_err(|error| write_problem(error, expected.is_some()))?;
 
     if !put.republish {
-        // This node may still be republishing the previous version. Writing a new version does not
-        // stop that, so end the lease explicitly.
-        let ended = node
-            .local_store()
-            .end_lease(Slot::new(stored.key, Kind::Signed))
-            .await;
+        let ended = stop_signing(api, &stored, was_kept).await;
         ended.map_err(NodeError::unconfirmed)?;
     }
 
-    let written = Written {
+    let result = Written {
         name: Some(format!(
             "{}@{}",
             name.salt(),
             node.members().name_or_id(signer.node_id())
         )),
-        ..api.written(&stored, signer.node_id())
+        ..written(api, &stored, signer.node_id()).await?
     };
-    Ok(([(ETAG, etag(stored.version))], Json(written)).into_response())
+    Ok(([(ETAG, etag(stored.version))], Json(result)).into_response())
+}
+
+/// Stops signing the previous version again, which a write without a lease does not do by itself. A keep
+/// continues, so that the new version hides the older versions until their horizons.
+async fn stop_signing(api: &Api, stored: &Stored, was_kept: bool) -> Result<(), NodeError> {
+    let store = api.node.local_store();
+    let slot = Slot::new(stored.key, Kind::Signed);
+    // A horizon turns the lease of the previous version into a keep, which the client has declined.
+    if stored.horizon.is_some() && !was_kept {
+        return store.end_lease(slot).await.map(drop);
+    }
+    store.stop_reissuing(slot).await?;
+
+    // If this node is not a holder, it would otherwise keep the previous version until that is due.
+    if was_kept
+        && !stored.local
+        && let Err(error) = api.node.signed().keep_by_key(stored.key).await
+    {
+        tracing::debug!(error = %ErrorChain(&error), "the new version of a kept record was not fetched");
+    }
+    Ok(())
+}
+
+fn write_problem(error: NodeError, is_swap: bool) -> Problem {
+    match error {
+        NodeError::Conflict { .. } if is_swap => Problem::new(Code::PreconditionFailed, error),
+        NodeError::Record(RecordError::BadTtl) => Problem::from(error).with_hint(
+            "give a shorter TTL with --ttl: at most 7 days by default; or sign a --horizon of up to 10 years",
+        ),
+        _ => error.into(),
+    }
+}
+
+async fn written(api: &Api, stored: &Stored, signer: NodeId) -> Result<Written, NodeError> {
+    let kept = api.kept(stored.key).await.map_err(NodeError::unconfirmed)?;
+    Ok(Written {
+        kept: kept.is_some() && !api.shared.options.is_temporary,
+        ..api.written(stored, signer)
+    })
 }
 
 pub(super) async fn put_signed(
@@ -291,12 +333,16 @@ pub(super) async fn put_signed(
     let signer = record
         .author()
         .ok_or(NodeError::Record(RecordError::BadSignature))?;
-    let put = api.node.put_record(record);
-    let stored = api.write_with_quorum(put, query).await?;
-    Ok(Json(api.written(&stored, NodeId::from_public_key(&signer))))
+    let is_swap = record.condition().is_some();
+    let options = api.write_options(&query.into(), DEFAULT_TTL).await?;
+    let stored = options.apply_quorum(api.node.put_record(record)).await;
+    let stored = stored.map_err(|error| write_problem(error, is_swap))?;
+    Ok(Json(
+        written(&api, &stored, NodeId::from_public_key(&signer)).await?,
+    ))
 }
 
-fn key_of(api: &Api, target: &Target) -> Key {
+pub(super) fn key_of(api: &Api, target: &Target) -> Key {
     match target {
         Target::Key(key) => *key,
         Target::Name(name) => name.key(owner_of(api, name)),

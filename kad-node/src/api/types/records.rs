@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Replicas, Timestamp, Ttl};
 
-/// The parameters for writing a key-value pair, a record or an announcement.
+/// The parameters for writing a key-value pair.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct WriteQuery {
-    /// Makes it expire after this time. Default: a pair or a signed record is permanent among trusted
+    /// Makes it expire after this time. Default: a pair is permanent among trusted
     /// nodes; otherwise the node republishes it until it is removed.
     pub(crate) ttl: Option<Ttl>,
     /// Whether the node republishes it; `ttl` then is the time for which it outlasts the node.
@@ -24,8 +24,7 @@ pub(crate) struct WriteQuery {
     pub(crate) wait_for_all: bool,
 }
 
-/// The parameters of a write without a choice of TTL: a deletion, a withdrawal, or a record that
-/// the client has signed.
+/// The parameters of a write without a choice of TTL: a deletion, or a record that the client has signed.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
@@ -46,6 +45,78 @@ impl From<QuorumQuery> for WriteQuery {
             ..Self::default()
         }
     }
+}
+
+/// The parameters for writing a signed record.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct PutRecordQuery {
+    /// Makes it expire after this time. Default: it is permanent among trusted nodes; otherwise the node
+    /// republishes it until it is removed.
+    pub(crate) ttl: Option<Ttl>,
+    /// In place of `ttl`: the time for which this version is valid, up to `10y`. Trusted nodes store it for
+    /// that long. In an open network, it lasts while any node keeps it.
+    pub(crate) horizon: Option<Ttl>,
+    /// Whether the node republishes it; `ttl` then is the time for which it outlasts the node. Default:
+    /// only without `ttl`, and with `horizon` only in an open network. If it is false, the default of `ttl` is 24 h.
+    pub(crate) republish: Option<bool>,
+    /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
+    #[cfg_attr(test, param(minimum = 1, maximum = 32))]
+    pub(crate) quorum: Option<u8>,
+    /// Whether to wait for the answers of the whole replica set. Default false: the write finishes
+    /// in the background.
+    pub(crate) wait_for_all: bool,
+}
+
+impl From<PutRecordQuery> for WriteQuery {
+    fn from(query: PutRecordQuery) -> Self {
+        Self {
+            ttl: query.ttl,
+            republish: query.republish,
+            quorum: query.quorum,
+            wait_for_all: query.wait_for_all,
+        }
+    }
+}
+
+/// The parameters for announcing a provider.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ProvideQuery {
+    /// The name of one of several instances of this node, with at most 64 bytes. Each instance has its
+    /// own announcement. Default: none.
+    #[cfg_attr(test, param(max_length = 64))]
+    pub(crate) instance: Option<String>,
+    /// Makes it expire after this time. Default: the node republishes it until it is withdrawn.
+    pub(crate) ttl: Option<Ttl>,
+    /// Whether the node republishes it; `ttl` then is the time for which it outlasts the node.
+    /// Default: only without `ttl`. If it is false, the default of `ttl` is 24 h.
+    pub(crate) republish: Option<bool>,
+    /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
+    #[cfg_attr(test, param(minimum = 1, maximum = 32))]
+    pub(crate) quorum: Option<u8>,
+    /// Whether to wait for the answers of the whole replica set. Default false: the write finishes
+    /// in the background.
+    pub(crate) wait_for_all: bool,
+}
+
+/// The parameters for withdrawing an announcement.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct WithdrawQuery {
+    /// The name of one of several instances of this node, with at most 64 bytes. Each instance has its
+    /// own announcement. Default: none.
+    #[cfg_attr(test, param(max_length = 64))]
+    pub(crate) instance: Option<String>,
+    /// The nodes that must acknowledge, 1 to 32. Default: a majority of the replica set.
+    #[cfg_attr(test, param(minimum = 1, maximum = 32))]
+    pub(crate) quorum: Option<u8>,
+    /// Whether to wait for the answers of the whole replica set. Default false: the write finishes
+    /// in the background.
+    pub(crate) wait_for_all: bool,
 }
 
 /// The parameters for reading a key-value pair or a signed record.
@@ -108,6 +179,11 @@ pub(crate) struct Written {
     pub(crate) outlasts_writer_s: Option<u64>,
     /// When it expires without a republication; null if it is permanent.
     pub(crate) expires: Option<Timestamp>,
+    /// The time until which any node can keep a signed record or its deletion alive; null without a horizon.
+    /// If it is later than `expires`, the record needs a keeper.
+    pub(crate) horizon: Option<Timestamp>,
+    /// Whether this node keeps the signed record alive, as `/v1/kept` lists it.
+    pub(crate) kept: bool,
 }
 
 /// A version of a key-value pair or of a signed record.
@@ -131,8 +207,11 @@ pub(crate) struct Record {
     #[serde(flatten)]
     pub(crate) value: Value,
     /// When it expires without a republication; null for a permanent record, a deletion, an expiry,
-    /// and a name in a network of members.
+    /// and a name in a network of members. For a record with a horizon, it is that horizon.
     pub(crate) expires: Option<Timestamp>,
+    /// The horizon of a signed record. In an open network, the record lasts that long only if a node keeps it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) horizon: Option<Timestamp>,
 }
 
 /// Bytes in JSON.
@@ -206,7 +285,7 @@ pub(crate) struct Providers {
     pub(crate) confirmed: bool,
 }
 
-/// A node that has announced a key or a topic.
+/// A node, or an instance of a node, that has announced a key or a topic.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Provider {
@@ -215,6 +294,10 @@ pub(crate) struct Provider {
     /// Its name, in a network of members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
+    /// The name of the instance, if the announcement has one. U+FFFD replaces bytes that are not UTF-8.
+    pub(crate) instance: Option<String>,
+    /// The exact bytes of the instance, in base64 with padding (RFC 4648).
+    pub(crate) instance_base64: Option<String>,
     /// Its UDP addresses, if it is a server.
     pub(crate) addresses: Vec<String>,
     /// The payload of its announcement.
@@ -259,19 +342,21 @@ pub(crate) struct Lease {
     pub(crate) key: String,
     /// The kind of record.
     pub(crate) kind: LeaseKind,
-    /// The key that the writer has chosen, or the name of a signed record; null for an announcement,
-    /// whose topic is not stored. U+FFFD replaces bytes that are not UTF-8.
+    /// The key that the writer has chosen, the name of a signed record, or the instance of an
+    /// announcement, whose topic is not stored; null without an instance. U+FFFD replaces bytes that are not UTF-8.
     pub(crate) name: Option<String>,
     /// The exact bytes of the name, in base64 with padding (RFC 4648).
     pub(crate) name_base64: Option<String>,
     /// The version.
     pub(crate) version: u64,
-    /// When it expires without a republication.
+    /// When it expires without a republication. For a record with a horizon, it is that horizon.
     pub(crate) expires: Timestamp,
+    /// Whether the node keeps the record, which any other node can do too.
+    pub(crate) kept: bool,
 }
 
 impl Lease {
-    /// The exact bytes of the name; `None` for an announcement, or if `name_base64` is invalid.
+    /// The exact bytes of the name; `None` without a name, or if `name_base64` is invalid.
     #[must_use]
     #[cfg(feature = "cli")]
     pub(crate) fn name_bytes(&self) -> Option<Vec<u8>> {

@@ -11,15 +11,24 @@ use time::format_description::well_known::Rfc3339;
 /// The last second of the year 9999, where RFC 3339 ends.
 const LAST_SECOND: u64 = 253_402_300_799;
 
+/// The units of a TTL, in seconds.
+const UNITS: [(char, u64); 5] = [
+    ('s', 1),
+    ('m', 60),
+    ('h', 3600),
+    ('d', 86_400),
+    ('y', 31_557_600),
+];
+
 /// A time in UTC as in RFC 3339, in whole seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = String, format = DateTime))]
 #[serde(into = "String", try_from = "String")]
 pub struct Timestamp(pub UnixTime);
 
-/// A TTL: a number of seconds, or a number with one of the units `s`, `m`, `h` and `d`.
+/// A TTL: a number of seconds, or a number with one of the units `s`, `m`, `h`, `d` and `y` (365.25 days).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[1-9][0-9]{0,8}[smhd]?$"))]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = String, pattern = "^[1-9][0-9]{0,8}[smhdy]?$"))]
 #[serde(into = "String", try_from = "String")]
 pub(crate) struct Ttl(pub Duration);
 
@@ -65,7 +74,7 @@ impl TryFrom<String> for Ttl {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let (digits, unit) = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)]
+        let (digits, unit) = UNITS
             .into_iter()
             .find_map(|(suffix, unit)| Some((text.strip_suffix(suffix)?, unit)))
             .unwrap_or((&text, 1));
@@ -73,7 +82,7 @@ impl TryFrom<String> for Ttl {
             Ok(number) if digits.len() <= 9 && !digits.starts_with(['0', '+']) => {
                 Ok(Self(Duration::from_secs(number * unit)))
             }
-            _ => Err("expected a TTL such as 90s, 10m, 24h or 7d"),
+            _ => Err("expected a duration such as 90s, 10m, 24h, 7d or 1y"),
         }
     }
 }

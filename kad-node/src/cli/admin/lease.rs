@@ -14,7 +14,8 @@ use crate::cli::untrusted::Untrusted;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List the pairs, signed records and announcements that the running node republishes
-    #[command(after_help = "Example:\n  kad-node admin lease ls")]
+    #[command(after_help = "Example:\n  kad-node admin lease ls\n\n\
+        'kad-node record kept' says more about the kept records, and also lists kept deletions.")]
     Ls(NodeArgs),
     /// Stop republishing the records under a key, which stay until they expire
     #[command(after_help = "\
@@ -97,6 +98,7 @@ pub(super) fn table(leases: &[Lease]) -> String {
     for lease in leases {
         let kind = match lease.kind {
             LeaseKind::Pair => "pair",
+            LeaseKind::Record if lease.kept => "kept record",
             LeaseKind::Record => "record",
             LeaseKind::Announcement => "announcement",
             LeaseKind::Typed => "typed",

@@ -6,7 +6,9 @@ use clap::Args;
 use serde::Serialize;
 
 use super::lease;
-use crate::api::types::{Alive, Code, Forgotten, Lease, LeaveQuery, Leaving, Left, Pin, Status};
+use crate::api::types::{
+    Alive, Code, Forgotten, KeptRecord, Lease, LeaseKind, LeaveQuery, Leaving, Left, Pin, Status,
+};
 use crate::cli::arguments::NodeArgs;
 use crate::cli::client::Client;
 use crate::cli::client::events::Events;
@@ -16,6 +18,7 @@ use crate::cli::file::pin::list::{self, Filter, List};
 use crate::cli::format::counted;
 use crate::cli::output::{CommandResult, Output, notice, warn};
 use crate::cli::progress::{NOTICE_INTERVAL, Progress, alongside};
+use crate::cli::record::keep;
 use crate::cli::session::running_node;
 use crate::members::NameOrId;
 
@@ -25,7 +28,7 @@ use crate::members::NameOrId;
     Exit status 0 without --force: other nodes hold all records, and the node has stopped; its data directory can be \
     deleted, except for the key if it owns signed records or names. After a failure or Ctrl-C, the node \
     continues as before.\n\n\
-    The command lists the records and files that the node has republished, so that another node can take them over. A \
+    The command lists the records and files that the node has republished or kept, so that another node can take them over. A \
     network of members keeps its pins.")]
 pub(crate) struct LeaveArgs {
     /// Leave immediately and hand nothing over, even if this node has the last replica of a record
@@ -55,6 +58,8 @@ struct Retired {
     left: Left,
     /// The records that the node no longer republishes.
     leases: Vec<Lease>,
+    /// The signed records that the node no longer keeps alive.
+    kept: Vec<KeptRecord>,
     /// The pins that the node no longer republishes.
     pins: Vec<Pin>,
 }
@@ -68,7 +73,9 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
     };
 
     // List the leases and pins for the report now, because the node stops once it has left.
-    let leases = lease::all(&client).await?;
+    let mut leases = lease::all(&client).await?;
+    leases.retain(|lease| !(lease.kept && lease.kind == LeaseKind::Record));
+    let kept = keep::all(&client).await?;
     let mut pins = list::pins(&client, &Filter::All, List::Present).await?;
 
     let events = Events::open(&client, "/v1/events").await?;
@@ -102,13 +109,26 @@ pub(crate) async fn leave(LeaveArgs { force, node }: LeaveArgs) -> CommandResult
                  ('key' in the data directory, or --identity).\n";
         text += &lease::table(&leases);
     }
+    if !kept.is_empty() {
+        text += "\n\nThese records have lost their keeper. To keep a record, run 'kad-node record keep RECORD' on \
+                 another node.\nTo update a record of this node, keep its key file too.\n";
+        text += &keep::table(&kept);
+    }
     if !pins.is_empty() {
         text += "\n\nThe node had these pins. To keep a file, run 'kad-node file pin add KEY --label \
                  LABEL' on another node.\n";
         text += &list::table(&pins);
     }
 
-    Ok(Output::with_commands(Retired { left, leases, pins }, &text))
+    Ok(Output::with_commands(
+        Retired {
+            left,
+            leases,
+            kept,
+            pins,
+        },
+        &text,
+    ))
 }
 
 pub(super) async fn node_id(client: &Client) -> Result<String, Failure> {
