@@ -102,6 +102,16 @@ impl Rules {
         }
     }
 
+    /// Whether records of this kind can have a [horizon](RawRecord::has_horizon).
+    #[must_use]
+    pub fn has_horizons(&self, kind: Kind) -> bool {
+        match kind {
+            Kind::Signed => true,
+            Kind::Application(id) => self.types.get(id).is_ok_and(DynRecordType::has_horizon),
+            Kind::Immutable | Kind::Provider | Kind::KeyValue => false,
+        }
+    }
+
     /// The end of the TTL that the writer of a pair has asked for. `None` if the pair is permanent, or if
     /// its end is only that of a lease.
     ///
@@ -524,13 +534,8 @@ pub fn provider_subkey(provider: NodeId, instance: &[u8]) -> Subkey {
 /// Limits the expiry of a marker to the time for which a version that it has replaced can be valid.
 /// Any node can claim a marker, which blocks all smaller versions.
 fn limit_marker(raw: RawRecord, rules: &Rules) -> RawRecord {
-    let may_hide_horizon = match raw.kind() {
-        Kind::Signed => true,
-        Kind::Application(id) => rules.types.get(id).is_ok_and(DynRecordType::has_horizon),
-        Kind::Immutable | Kind::Provider | Kind::KeyValue => false,
-    };
     let latest = raw.valid_until() + rules.max_ttl + 2 * MAX_CLOCK_SKEW;
-    if may_hide_horizon || raw.expiry() <= latest {
+    if rules.has_horizons(raw.kind()) || raw.expiry() <= latest {
         return raw;
     }
     raw.with_expiry(latest)

@@ -102,7 +102,7 @@ impl Entry {
         bytes.put_slice(&self.mark.to_be_bytes()[..MARK_BYTES]);
         bytes.put_u64(self.version);
         bytes.put_u64(self.source.to_u64());
-        if self.is_kept || self.hides_until != UnixTime::default() {
+        if self.is_kept || self.has_replaced() {
             bytes.put_u8(self.is_kept.into());
             bytes.put_u64(self.hides_until.as_secs());
         }

@@ -243,6 +243,11 @@ impl Entry {
         self.is_leased() && !is_only_kept
     }
 
+    /// Whether [`hides_until`](Self::hides_until) is set.
+    pub(crate) fn has_replaced(&self) -> bool {
+        self.hides_until != UnixTime::default()
+    }
+
     /// Whether the record counts as absent at this time.
     #[must_use]
     pub fn has_expired(&self, now: UnixTime) -> bool {

@@ -47,7 +47,7 @@ use self::admission::Full;
 pub use self::conversion::SetAside;
 use self::damage::{Recheck, judge_against_damaged};
 use self::leases::Lease;
-use self::markers::{Lifespan, outlast};
+use self::markers::Lifespan;
 pub use self::prefetch::Prefetch;
 use self::prefetch::Prefetched;
 use self::scrub::Scrub;
@@ -466,7 +466,7 @@ impl Store {
     ) -> Result<Verdict, StoreError> {
         let slot = put.record.slot();
         let is_lease = !matches!(put.origin, Origin::Peer(_) | Origin::ReadRepair(_));
-        let lifespan = outlast(&entry, stored, put.record);
+        let lifespan = self.outlast(&entry, stored, put.record);
         let is_needed = if is_lease {
             verdict == Verdict::Unchanged
         } else {

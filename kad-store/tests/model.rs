@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
-use kad_core::record::{Slot, put_status};
+use kad_core::record::{Slot, put_status, version_order};
 use kad_core::replication::summary::{EXPIRING_TTL, Position, Prefix, listed_mark};
 use kad_core::{
     Announcement, Duration, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules,
@@ -126,6 +126,9 @@ struct Model {
     time: UnixTime,
     now: Held,
     flushed: Held,
+    /// Until when the versions that a record has replaced are valid, now and at the last flush.
+    hidden: BTreeMap<Slot, UnixTime>,
+    flushed_hidden: BTreeMap<Slot, UnixTime>,
 }
 
 fn counted(record: &StoredRecord) -> u64 {
@@ -184,7 +187,9 @@ impl Model {
         let lease = lease.filter(|lease| !lease.raw.is_tombstone() || put.record.is_tombstone());
         let (lease_ttl, due, source) = match (put.origin, lease) {
             (Origin::Peer(_), _) if verdict == Verdict::Unchanged => return verdict,
-            (Origin::ReadRepair(_), _) => unreachable!("the model does not read from peers"),
+            (Origin::ReadRepair(_) | Origin::Keep { .. }, _) => {
+                unreachable!("no operation has this origin")
+            }
             (Origin::Peer(source), None) => (None, UnixTime::default(), source),
             (Origin::Peer(_), Some(lease)) if put.record.expiry() < lease.raw.expiry() => (
                 lease.lease_ttl,
@@ -201,10 +206,20 @@ impl Model {
         let raw = match (verdict, &held) {
             (Verdict::Stored, _) => put.record.as_raw().clone(),
             (Verdict::Unchanged, Some(held)) => held.raw.clone(),
-            _ => return verdict,
+            _ => {
+                let is_older = |held: &&StoredRecord| version_order(put.record, &held.raw).is_lt();
+                if matches!(put.origin, Origin::Peer(_))
+                    && held.as_ref().filter(is_visible).filter(is_older).is_some()
+                    && let Some(hidden) = self.hidden.get_mut(&slot)
+                {
+                    *hidden = put.record.expiry().max(*hidden);
+                }
+                return verdict;
+            }
         };
         let mut new = StoredRecord {
             is_retained: false,
+            is_kept: false,
             slot,
             raw,
             due,
@@ -216,13 +231,25 @@ impl Model {
         if is_removal && lease_ttl.is_none() {
             new.source = self.now[&slot].source;
         }
-        let needs_space = self.now.get(&slot) != Some(&new) && !is_removal;
+        let replaced = held.as_ref().filter(is_visible);
+        let outdated = replaced.filter(|held| version_order(&held.raw, &new.raw).is_ne());
+        let is_own_overwrite = outdated.is_some_and(|held| {
+            (held.source, held.raw.is_tombstone()) == (new.source, new.raw.is_tombstone())
+                && counted(&new) <= counted(held)
+        });
+        let needs_space = self.now.get(&slot) != Some(&new) && !is_removal && !is_own_overwrite;
         if needs_space && !self.has_space(&new, self.now.get(&slot)) {
             return Verdict::Full;
         }
         if needs_space && !self.admit_provider(&new, held.as_ref()) {
             return Verdict::KeyFull;
         }
+        let before = self.hidden.remove(&slot).filter(|_| replaced.is_some());
+        let valid_until = outdated
+            .map(|held| held.raw.expiry())
+            .filter(|time| *time > self.time);
+        self.hidden
+            .extend(before.max(valid_until).map(|time| (slot, time)));
         self.now.insert(slot, new);
         verdict
     }
@@ -293,21 +320,23 @@ impl Model {
         let siblings = self.now.values().filter(is_sibling).cloned();
         let (expired, others): (Vec<_>, Vec<_>) =
             siblings.partition(|other| has_expired(other, self.time));
-        let rivals = others
-            .iter()
-            .filter(|other| new.raw.is_tombstone() || !other.raw.is_tombstone());
-        let rivals: Vec<_> = rivals.map(|other| (other.source, 1)).collect();
-        if !self.is_within_quota(
-            &rivals,
-            (new.source, 1),
-            3,
-            held.filter(|_| is_republication),
-        ) {
+        let (spent, rivals): (Vec<_>, Vec<_>) = others.iter().partition(|other| {
+            let hidden = self.hidden.get(&other.slot);
+            other.raw.is_tombstone() && hidden.is_some_and(|time| *time <= self.time)
+        });
+        let alike =
+            (rivals.iter()).filter(|other| other.raw.is_tombstone() == new.raw.is_tombstone());
+        let alike = Vec::from_iter(alike.map(|other| (other.source, 1)));
+        let all = Vec::from_iter(rivals.iter().map(|other| (other.source, 1)));
+        let extended = held.filter(|_| is_republication);
+        if !self.is_within_quota(&alike, (new.source, 1), 3, extended)
+            || !self.is_within_quota(&all, (new.source, 1), 6, extended)
+        {
             return false;
         }
-        let withdrawals = others
-            .iter()
-            .filter(|other| other.raw.is_tombstone() && held.is_none() && others.len() >= 3);
+        let withdrawals = spent
+            .into_iter()
+            .filter(|_| held.is_none() && others.len() >= 3);
         let withdrawal = withdrawals.min_by_key(|other| (other.raw.expiry(), other.slot));
         for obsolete in expired
             .iter()
@@ -395,6 +424,8 @@ fn compare(
         time: NOW,
         now: Held::new(),
         flushed: Held::new(),
+        hidden: BTreeMap::new(),
+        flushed_hidden: BTreeMap::new(),
     };
     let record = |index: &Index| index.get(RECORDS.as_slice());
     for operation in operations {
@@ -430,10 +461,12 @@ fn compare(
             Operation::Flush => {
                 store.flush().unwrap();
                 model.flushed = model.now.clone();
+                model.flushed_hidden = model.hidden.clone();
             }
             Operation::Stop => {
                 store = reopen(store);
                 model.now = model.flushed.clone();
+                model.hidden = model.flushed_hidden.clone();
             }
             Operation::Scan {
                 range,

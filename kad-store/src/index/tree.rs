@@ -250,6 +250,8 @@ fn within(positions: &[Position], segment: Segment) -> &[Position] {
 mod tests {
     use std::collections::BTreeSet;
 
+    use kad_core::record::ReplicaClass;
+    use kad_core::replication::summary::Prefix;
     use proptest::prelude::*;
 
     use super::*;
@@ -269,25 +271,28 @@ mod tests {
             #[test]
             fn each_prefix_has_the_fingerprint_and_the_marks_of_its_records(
                 steps in prop::collection::vec((bits(), 0u128..50, prop::bool::weighted(0.7)), 0..600),
-                parts in prop::collection::vec((bits(), 0u8..=64), 1..40),
+                parts in prop::collection::vec((bits(), 0u128..50, 0u8..=128), 1..40),
             ) {
                 let mut tree = Node::default();
                 let mut oracle = BTreeSet::new();
                 for (bits, mark, insert) in steps {
                     // Compute hashes while the tree grows.
                     if mark == 0 {
-                        let _ = tree.fingerprint_of(Prefix::new(bits, 8));
+                        let _ = tree.fingerprint_of(Prefix::new(bits, 8).into());
                     }
-                    let position = Position::new(bits, mark << 32);
+                    let position = Position::new(bits, mark << 122);
                     if insert {
     prop_assert_eq!(tree.insert(position), oracle.insert(position));
     } else {
     prop_assert_eq!(tree.remove(position), oracle.remove(&position));
     }
                 }
-                for (bits, length) in parts {
-                    let prefix = Prefix::new(bits, length);
-                    let held: Vec<_> = oracle.iter().copied().filter(|held| Prefix::new(held.key(), length) == prefix).collect();
+                for (key, mark, length) in parts {
+                    let bits = u128::from(key) << 64 | mark << 58;
+                    let prefix = Segment::of_positions(ReplicaClass::All, bits, length);
+                    let shares_bits = |held: &Position| held.common_bits(Position::new(key, mark << 122)) >= length;
+                    let held: Vec<_> = oracle.iter().copied().filter(shares_bits).collect();
+                    prop_assert_eq!(tree.count_of(prefix), held.len());
                     let expected = Fingerprint::of(held.iter().map(|held| (held.key(), held.mark())));
                     prop_assert_eq!(tree.fingerprint_of(prefix), expected);
                     prop_assert_eq!(tree.list(prefix, usize::MAX), held.clone());
@@ -300,9 +305,12 @@ mod tests {
     fn ten_thousand_records_of_one_key_can_be_added_and_removed() {
         let mut tree = Node::default();
         assert!((0..10_000).all(|mark| tree.insert(Position::new(9, mark << 32))));
-        assert_eq!(tree.fingerprint_of(Prefix::new(9, 64)).count, 10_000);
+        assert_eq!(tree.fingerprint_of(Prefix::new(9, 64).into()).count, 10_000);
         assert!((0..10_000).all(|mark| tree.remove(Position::new(9, mark << 32))));
-        assert_eq!(tree.fingerprint_of(Prefix::ALL), Fingerprint::default());
+        assert_eq!(
+            tree.fingerprint_of(Prefix::ALL.into()),
+            Fingerprint::default()
+        );
         assert!(matches!(tree.records, Records::Leaf(_)));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use kad_core::limits::{Quotas, Source};
 use kad_core::record::{MAX_RECORD, MAX_RECORD_OVERHEAD, MAX_SIGNED_VALUE, ReplicaClass, Slot};
-use kad_core::{Kind, Subkey, UnixTime, Verdict};
+use kad_core::{Kind, Subkey, Verdict};
 
 use super::Store;
 use crate::{Entry, MIN_COUNTED_BYTES, Scan, StoreError};
@@ -252,10 +252,9 @@ impl Store {
 
         // A withdrawal is spent once the announcement that it has replaced would have expired.
         let is_spent = |entry: &Entry| {
-            let has_replaced = entry.hides_until != UnixTime::default();
             slot.kind == Kind::Provider
                 && entry.is_tombstone
-                && has_replaced
+                && entry.has_replaced()
                 && entry.hides_until <= now
         };
         let is_alike = |entry: &Entry| entry.is_tombstone == new.is_tombstone && !is_spent(entry);

@@ -3,7 +3,7 @@
 //! The winner may end before that. It is then a *marker*, which readers do not get, and which keeps all
 //! smaller versions out.
 
-use kad_core::record::{RawRecord, precedence, version_order};
+use kad_core::record::{RawRecord, breaks_condition, precedence, version_order};
 use kad_core::{Duration, Kind, UnixTime};
 
 use super::Store;
@@ -57,6 +57,7 @@ impl Store {
         if let Some(old) = old
             && !matches!(new.kind(), Kind::Immutable | Kind::KeyValue)
             && version_order(old, new).is_ne()
+            && old.valid_until() > now
         {
             hides_until = hides_until.max(old.valid_until());
         }
@@ -68,25 +69,33 @@ impl Store {
             hides_until,
         }
     }
-}
 
-/// The lifespan of the `stored` record after `other` has failed to replace it.
-pub(super) fn outlast(entry: &Entry, stored: &RawRecord, other: &RawRecord) -> Lifespan {
-    let mut lifespan = Lifespan::of(entry);
-    if precedence(other, stored).is_eq() {
-        lifespan.expiry = lifespan.expiry.max(other.expiry());
-    } else if may_precede(other, stored) {
-        lifespan.expiry = lifespan.expiry.max(other.expiry());
-        lifespan.hides_until = lifespan.hides_until.max(other.valid_until());
+    /// The lifespan of the `stored` record after `other` has failed to replace it.
+    pub(super) fn outlast(&self, entry: &Entry, stored: &RawRecord, other: &RawRecord) -> Lifespan {
+        let mut lifespan = Lifespan::of(entry);
+
+        // An extension moves the record to the quota of its sender, so only a kind that has keepers gets one.
+        let kind = stored.kind();
+        let has_keepers = (self.rules.as_ref()).is_none_or(|rules| rules.has_horizons(kind));
+        let is_extension =
+            precedence(other, stored).is_eq() && (has_keepers || kind == Kind::Immutable);
+
+        if is_extension || may_return(other, stored) {
+            lifespan.expiry = lifespan.expiry.max(other.expiry());
+        }
+        // Without a known predecessor, an older announcement says nothing about the latest announcement.
+        if may_return(other, stored) && (other.has_horizon() || entry.has_replaced()) {
+            lifespan.hides_until = lifespan.hides_until.max(other.valid_until());
+        }
+        lifespan
     }
-    lifespan
 }
 
-/// Whether `loser` is an older version that must stay hidden. A smaller version that was written after the end
+/// Whether `loser` is an older version, or a refused swap, that must stay hidden. A smaller version that was written after the end
 /// of `winner` is not: its writer has started again, and its attempts must not prolong the marker.
-fn may_precede(loser: &RawRecord, winner: &RawRecord) -> bool {
+fn may_return(loser: &RawRecord, winner: &RawRecord) -> bool {
     let was_written_before = loser.issued().is_some_and(|issued| issued < winner.end());
     loser.kind() != Kind::KeyValue
-        && version_order(loser, winner).is_lt()
+        && (version_order(loser, winner).is_lt() || breaks_condition(winner, loser))
         && (loser.has_horizon() || was_written_before)
 }

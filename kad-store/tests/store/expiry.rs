@@ -7,7 +7,7 @@ use kad_core::replication::summary::{Fingerprint, Prefix, listed_mark};
 use kad_core::{Keypair, Record, StoreOp, StoreReply, UnixTime, Verdict};
 use kad_store::answer;
 
-use super::samples::{DAY, END, NOW, Samples, at};
+use super::samples::{DAY, END, NOW, Samples, at, expiry_of};
 use super::{Open, Put, Tested, rule, same, unlimited};
 
 /// Reads the flushed store at a time.
@@ -102,7 +102,7 @@ impl View<'_> {
             limit: 9,
         };
         match self.read(&StoreOp::Due(due)) {
-            StoreReply::Due(due) => due.iter().map(|due| due.record.expiry()).collect(),
+            StoreReply::Due(due) => due.iter().map(|due| expiry_of(&due.record)).collect(),
             other => panic!("{other:?}"),
         }
     }

@@ -1,5 +1,6 @@
 //! The records that the suite stores: signed by fixed keys, so that every run is the same.
 
+use kad_core::driver::Leased;
 use kad_core::{
     Announcement, Duration, Key, Keypair, NetworkId, Parameters, Record, Rules, SignedVersion,
     UnixTime,
@@ -100,5 +101,13 @@ impl Samples {
         let provider = Keypair::from_secret(&[number; 32]);
         Record::provider(&provider, &announcement, &self.rules, NOW)
             .expect("a sample keeps the rules")
+    }
+}
+
+/// The expiry with which a due record is republished.
+pub(super) fn expiry_of(record: &Leased) -> UnixTime {
+    match record {
+        Leased::Record(record) => record.expiry(),
+        Leased::Unread(value) => value.expiry,
     }
 }

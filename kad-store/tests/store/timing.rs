@@ -5,7 +5,7 @@ use kad_core::replication::summary::Prefix;
 use kad_core::{Duration, StoreOp, StoreReply, Verdict};
 use kad_store::answer;
 
-use super::samples::{DAY, NOW, Samples, at};
+use super::samples::{DAY, NOW, Samples, at, expiry_of};
 use super::{Open, Put, Scan, Tested, rule, same, unlimited};
 
 pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
@@ -192,13 +192,13 @@ pub(super) fn extension(samples: &Samples, open: Open<'_>) {
         };
         same(&due.len(), &1, "a leased value is due each day");
         same(
-            &due[0].record.expiry(),
+            &expiry_of(&due[0].record),
             &(now + week),
             "a leased value is republished with the TTL that it was published with",
         );
         store.0.set_time(now + Duration::from_secs(5));
         store.put_with(Put::leased(
-            &value.with_expiry(due[0].record.expiry()),
+            &value.with_expiry(expiry_of(&due[0].record)),
             now + DAY,
         ));
     }

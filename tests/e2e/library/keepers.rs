@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kad_core::limits::Source;
-use kad_core::record::Terms;
+use kad_core::Kind;
+use kad_core::record::{Slot, Terms};
 use kad_node::testing::{self, Network};
 use kad_node::unstable::gateway;
 use kad_node::{
@@ -353,7 +354,7 @@ fn pages_get_their_quota_of_a_gateways_keeps_also_after_a_restart() {
                     nodes[0] = network.restart(&nodes[0]).await.unwrap();
                 }
                 let subnet = number / 10;
-                match gateway::keep(&nodes[0], key, page(subnet as u8), 10).await {
+                match gateway::keep(&nodes[0], Slot::new(key, Kind::Signed), page(subnet as u8), 10).await {
                     Ok(kept) => kept_by_subnet[subnet] += usize::from(kept.is_for_client),
                     Err(error) => assert!(matches!(error, NodeError::StoreFull), "{error:?}"),
                 }
