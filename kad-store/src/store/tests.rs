@@ -1,6 +1,6 @@
 //! What a batch bounds, and what it does not write.
 
-use kad_core::{NetworkId, Parameters, Rules};
+use kad_core::{Duration, NetworkId, Parameters, Rules};
 
 use super::*;
 
