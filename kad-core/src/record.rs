@@ -14,6 +14,7 @@
 //! Verification takes a hash (immutable) or a signature check (about 50 µs), so do it on the task
 //! that received the bytes.
 
+mod checks;
 mod error;
 mod kind;
 mod layout;
@@ -27,6 +28,7 @@ use core::ops::Deref;
 
 use bytes::Bytes;
 
+use self::checks::{check_signed_dates, check_size_and_expiry, limit_marker, verify_typed};
 pub use self::error::RecordError;
 pub use self::kind::{Content, Kind, ReplicaClass, Slot};
 use self::layout::SignedFields;
@@ -40,7 +42,7 @@ use self::types::DynRecordType;
 pub use self::types::{Checked, RecordType, RecordTypeId, RecordTypes};
 pub use self::versions::{
     REPUBLISHED_TTL, is_republishable, next_key_value, next_version, next_version_number, redate,
-    reissue, renew, sign_again,
+    reissue, sign_again,
 };
 use crate::crypto::{self, Domain, Keypair};
 pub use crate::network::MAX_VALUE;
@@ -529,104 +531,6 @@ pub fn signed_key(owner: NodeId, salt: &[u8]) -> Key {
 #[must_use]
 pub fn provider_subkey(provider: NodeId, instance: &[u8]) -> Subkey {
     Subkey::from_bytes(signed_key(provider, instance).to_bytes())
-}
-
-/// Limits the expiry of a marker to the time for which a version that it has replaced can be valid.
-/// Any node can claim a marker, which blocks all smaller versions.
-fn limit_marker(raw: RawRecord, rules: &Rules) -> RawRecord {
-    let latest = raw.valid_until() + rules.max_ttl + 2 * MAX_CLOCK_SKEW;
-    if rules.has_horizons(raw.kind()) || raw.expiry() <= latest {
-        return raw;
-    }
-    raw.with_expiry(latest)
-}
-
-fn check_size_and_expiry(raw: &RawRecord, rules: &Rules, now: UnixTime) -> Result<(), RecordError> {
-    if raw.value().len() > rules.max_value
-        || raw.limited_bytes() > rules.max_value + MAX_RECORD_OVERHEAD
-    {
-        return Err(RecordError::TooLarge);
-    }
-    if raw.expiry() <= now {
-        return Err(RecordError::Expired);
-    }
-    Ok(())
-}
-
-fn check_signed_dates(
-    raw: &RawRecord,
-    issued: UnixTime,
-    rules: &Rules,
-    now: UnixTime,
-) -> Result<(), RecordError> {
-    let latest = now + MAX_CLOCK_SKEW;
-    if raw.date() > Some(latest) {
-        return Err(RecordError::FromTheFuture);
-    }
-
-    // Pairs and tombstones have to outlive their predecessors. The predecessor of a pair may come
-    // from a clock that is ahead.
-    let longest = issued + rules.max_ttl;
-    let is_valid = if raw.kind() == Kind::KeyValue {
-        let is_within = |time, limit| time <= limit || time == UnixTime::NEVER;
-        raw.end() <= raw.valid_until()
-            && is_within(raw.end(), longest)
-            && is_within(raw.valid_until(), latest + rules.max_ttl)
-    } else if raw.has_horizon() {
-        let earliest = if raw.is_tombstone() { longest } else { issued };
-        // A record that never ends may have any `issued`, so that date would not limit its horizon.
-        raw.end() != UnixTime::NEVER && (earliest..=issued + MAX_HORIZON).contains(&raw.end())
-    } else if raw.kind() == Kind::Signed && raw.end() == UnixTime::NEVER {
-        true
-    } else if raw.is_tombstone() {
-        raw.end() == longest
-    } else {
-        (issued..=longest).contains(&raw.end())
-    };
-    if is_valid {
-        Ok(())
-    } else {
-        Err(RecordError::BadTtl)
-    }
-}
-
-/// Fails unless the check of the type confirms the flags, subkey, version and expiry in the record's
-/// header. The header lets a store order records without knowing their types.
-fn verify_typed(
-    raw: &RawRecord,
-    id: RecordTypeId,
-    rules: &Rules,
-    now: UnixTime,
-) -> Result<(), RecordError> {
-    let record_type = rules.types.get(id)?;
-    let end = raw.end();
-    let is_allowed = if raw.has_horizon() {
-        record_type.has_horizon()
-    } else {
-        end <= now + MAX_CLOCK_SKEW + rules.max_ttl
-    };
-    if !is_allowed {
-        return Err(RecordError::BadTtl);
-    }
-
-    // A marker has to be valid in its last second.
-    let now = now.min(end - Duration::from_secs(1));
-    let check = |time| {
-        let checked = record_type.check(raw.name(), raw.value(), time);
-        checked.map_err(RecordError::Invalid)
-    };
-    let checked = check(now)?;
-    if checked.subkey != raw.subkey()
-        || checked.version != raw.version()
-        || checked.is_deletion != raw.is_tombstone()
-    {
-        return Err(RecordError::Malformed);
-    }
-    // The type may derive the expiry from the time, and the writer's clock may be ahead.
-    if end > checked.expiry && end > check(now + MAX_CLOCK_SKEW)?.expiry {
-        return Err(RecordError::BadTtl);
-    }
-    Ok(())
 }
 
 /// The signed message: a hash of the network, the key and all bytes before the signature.

@@ -133,6 +133,8 @@ pub(crate) struct Replication {
     /// The set is bounded because no new region is republished until it is empty. It can hold up to
     /// 1,024 records from each region that was in progress, plus the records from one census.
     pub(crate) outdated: BTreeSet<Slot>,
+    /// The earliest time for another read that decides between a swap and its rival.
+    pub(crate) next_settlement: Instant,
     /// Whether another repair follows the running one.
     pub(crate) is_repair_requested: bool,
     /// Whether the latest repair has fetched all that it could.
@@ -163,6 +165,7 @@ impl Replication {
             more_due: false,
             scan_after: None,
             outdated: BTreeSet::new(),
+            next_settlement: Instant::ZERO,
             is_repair_requested: false,
             has_fetched_all: false,
             has_made_progress: false,

@@ -317,7 +317,13 @@ fn a_republished_record_differs_in_its_expiry_only() {
     );
     assert_eq!(republished.expiry(), NOW + WEEK);
     let signed = signed_record(1, Some(b"value"));
-    assert_eq!(signed.with_expiry(NOW + WEEK), signed);
+    let marker = signed.with_expiry(NOW + 2 * WEEK);
+    assert_eq!(
+        (marker.as_bytes(), marker.end()),
+        (signed.as_bytes(), signed.end())
+    );
+    assert_eq!(marker.expiry(), NOW + 2 * WEEK);
+    assert_eq!(signed.with_expiry(NOW), signed);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use kad_core::driver::{Approval, Check, Due, DueRecord, Leased, UnreadValue};
 use kad_core::protocol::{
     Coverage, FindValue, Found, MAX_RECORD_BYTES, MAX_RECORDS, StoreEntry, Want,
 };
-use kad_core::record::{MAX_RECORD, RawRecord, Slot, redate, reissue, renew};
+use kad_core::record::{MAX_RECORD, RawRecord, Slot, redate, reissue};
 use kad_core::replication::summary::{
     Difference, Fingerprint, LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS,
     Prefix, Segment, find_record, listed_mark,
@@ -138,8 +138,8 @@ fn execute_as(
             store.stop_republishing(&slot, true)?;
             StoreReply::LeaseEnded
         }
-        StoreOp::Release { slot } => {
-            store.release_lease(&slot)?;
+        StoreOp::Release { slot, ended_by } => {
+            store.release_lease(&slot, ended_by)?;
             StoreReply::LeaseEnded
         }
         StoreOp::LoadRoster => return store.load_roster(rules.network),
@@ -295,7 +295,10 @@ impl Verifier<'_> {
             // version only if this node leases it.
             if entry.is_reissued() && record.kind() != Kind::Immutable && !record.is_live(self.now)
             {
-                return self.reissue(&record).or(Some(record));
+                let is_served = slot.kind == Kind::KeyValue || record.expiry() > self.now;
+                return self
+                    .reissue(&record)
+                    .or_else(|| is_served.then_some(record));
             }
             self.reissue_if_expired(record)
         });
@@ -441,7 +444,7 @@ impl Verifier<'_> {
             let record = reissued.unwrap_or(record);
             Leased::Record(match slot.kind {
                 Kind::Immutable => record.with_expiry(record.expiry().max(extended)),
-                _ if entry.is_kept => self.extend_kept(record, &entry),
+                _ if entry.is_kept => self.extend_kept(&record, &entry),
                 _ => record,
             })
         }))
@@ -449,8 +452,7 @@ impl Verifier<'_> {
 
     /// A kept record with the expiry for its next period. If no version is valid any more, it is sent once
     /// more as a marker, because the holders may have a successor.
-    fn extend_kept(&self, record: Record, entry: &Entry) -> Record {
-        let record = renew(&record, self.rules, self.now).unwrap_or(record);
+    fn extend_kept(&self, record: &Record, entry: &Entry) -> Record {
         let needed = record.valid_until().max(entry.hides_until);
         let expiry = needed.max(self.now + FALLBACK_TTL);
         record.with_expiry(expiry.min(self.now + self.rules.max_ttl))

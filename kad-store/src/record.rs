@@ -102,8 +102,8 @@ impl StoredRecord {
             (Some(date), Some(issued)) => issued.max(date - MAX_CLOCK_SKEW),
             _ => now,
         };
-        let is_reissued = self.lease_ttl.is_some() && !self.is_kept;
-        if is_reissued && self.slot.kind != Kind::Immutable && !self.raw.is_tombstone() {
+        let is_leased = self.is_kept || self.lease_ttl.is_some() && !self.raw.is_tombstone();
+        if is_leased && self.slot.kind != Kind::Immutable {
             time.min(self.raw.expiry() - Duration::from_secs(1))
         } else {
             time

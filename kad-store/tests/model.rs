@@ -209,6 +209,7 @@ impl Model {
             _ => {
                 let is_older = |held: &&StoredRecord| version_order(put.record, &held.raw).is_lt();
                 if matches!(put.origin, Origin::Peer(_))
+                    && put.expected.is_none()
                     && held.as_ref().filter(is_visible).filter(is_older).is_some()
                     && let Some(hidden) = self.hidden.get_mut(&slot)
                 {
@@ -233,8 +234,9 @@ impl Model {
         }
         let replaced = held.as_ref().filter(is_visible);
         let outdated = replaced.filter(|held| version_order(&held.raw, &new.raw).is_ne());
-        let is_own_overwrite = outdated.is_some_and(|held| {
-            (held.source, held.raw.is_tombstone()) == (new.source, new.raw.is_tombstone())
+        let is_own_overwrite = held.as_ref().is_some_and(|held| {
+            slot.kind != Kind::Immutable
+                && (held.source, held.raw.is_tombstone()) == (new.source, new.raw.is_tombstone())
                 && counted(&new) <= counted(held)
         });
         let needs_space = self.now.get(&slot) != Some(&new) && !is_removal && !is_own_overwrite;

@@ -84,7 +84,7 @@ rules! {
         a_key_refuses_providers_beyond_its_limit: providers,
         lowered_limits_remove_no_records: lowered,
         small_signed_records_republications_and_removals_pass_a_full_store_and_a_full_disk: reserve,
-        only_a_withdrawal_is_evicted_from_a_full_key: withdrawals,
+        only_a_spent_withdrawal_is_evicted_from_a_full_key: withdrawals,
     }
     expiry {
         an_expired_version_does_not_block_a_new_one: versions,

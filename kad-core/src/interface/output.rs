@@ -84,11 +84,13 @@ pub enum StoreOp {
         /// The slot of the record.
         slot: Slot,
     },
-    /// End the lease of a record that needs no republishing any more: it is permanent, or is no longer
-    /// valid. A lease that [keeps](Origin::Keep) the slot alive ends only if no version that it has seen is valid.
+    /// End the lease of a record that needs no republishing any more. That is a permanent record, unless it
+    /// is [kept](Origin::Keep), or a kept record if no version that its lease has seen is valid.
     Release {
         /// The slot of the record.
         slot: Slot,
+        /// The time by which a kept record has to have ended.
+        ended_by: UnixTime,
     },
     /// Store records, each according to [`put_status`](crate::record::put_status).
     Put {

@@ -155,6 +155,7 @@ impl<A: Address> Kademlia<A> {
                         },
                         client: None,
                         keep: None,
+                        hidden: None,
                     }),
                 );
             }

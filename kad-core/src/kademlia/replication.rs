@@ -11,6 +11,7 @@ use super::Kademlia;
 use super::store::Purpose;
 use crate::config::MAX_REPUBLISHED_REGIONS;
 use crate::id::prefix::Prefix;
+use crate::interface::draft::Keeper;
 use crate::interface::input::{DueRecord, Leased};
 use crate::interface::output::{Due, Origin};
 use crate::lookup::Lookup;
@@ -41,6 +42,13 @@ const EXTRA_PREFIX_BITS: u8 = 4;
 /// a quarter of the republish interval or of the due record's remaining TTL, whichever is less.
 /// Over time, this groups records that were published separately into batches.
 const EARLY_DIVISOR: u32 = 4;
+
+/// How long after its end a kept record waits for answers of its holders. By then, a successor from before
+/// that end has expired in a network with the default maximum TTL.
+const MAX_WAIT_FOR_SUCCESSOR: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The least time between two reads that [settle a conflict](Kademlia::settle_conflict).
+const SETTLEMENT_INTERVAL: Duration = Duration::from_secs(2);
 
 impl<A: Address> Kademlia<A> {
     /// Removes the records that have expired according to both the local clock and the contacts'
@@ -219,9 +227,11 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// Asks the other holders of a signed record which of two rival versions prevails. A stranger can cause
-    /// this at will, so it is skipped unless that leaves capacity for republishing.
+    /// this at will, so it has a rate, and leaves capacity for republishing. The next repair asks again.
     pub(super) fn settle_conflict(&mut self, slot: Slot) {
-        if self.republish_capacity() > 2 {
+        let now = self.now.monotonic;
+        if now >= self.replication.next_settlement && self.republish_capacity() > 2 {
+            self.replication.next_settlement = now + SETTLEMENT_INTERVAL;
             self.refetch(slot);
         }
     }
@@ -242,7 +252,7 @@ impl<A: Address> Kademlia<A> {
     /// begins their leases.
     ///
     /// A permanent record has a lease only if it has replaced a leased version in the store. That lease
-    /// ends once the holders have the record. A record that is no longer valid is released only here too, as
+    /// ends once the holders have the record. A kept record that has ended is released only here too, as
     /// its holders have then had the chance to report a successor.
     pub(super) fn lease(
         &mut self,
@@ -254,16 +264,34 @@ impl<A: Address> Kademlia<A> {
         let records = entries.iter().flat_map(|entry| &entry.record);
         let now = self.now.unix;
         let due = self.schedule_republish(when, records.clone().map(|record| record.lapses(now)));
+
+        // The end of a keep cannot be undone, so the clocks of the contacts have to agree.
+        let earliest = self
+            .clocks
+            .earliest(self.now, self.table.len(), self.config.policy());
+        let is_confirmed = when == NextRepublish::Normal;
+        let wait = if is_confirmed {
+            Duration::ZERO
+        } else {
+            MAX_WAIT_FOR_SUCCESSOR
+        };
+        let ended_by = earliest.unwrap_or_default() - wait;
         let is_released = |record: &&Record| {
-            let is_permanent = record.end() == UnixTime::NEVER;
-            when == NextRepublish::Normal && (is_permanent || record.valid_until() <= now)
+            is_confirmed && record.end() == UnixTime::NEVER || record.valid_until() <= ended_by
         };
         let released = Vec::from_iter(records.filter(is_released).map(Record::slot));
 
-        let keep = match self.queries.get(query).map(|query| &query.task) {
-            Some(Task::Store(task)) => task.keep,
-            _ => None,
+        let (keep, hidden) = match self.queries.get(query).map(|query| &query.task) {
+            Some(Task::Store(task)) if is_first => (task.keep, task.hidden.clone()),
+            _ => (None, None),
         };
+        // The store learns the horizon of a predecessor by replacing it.
+        if let Some(hidden) = hidden {
+            let keeper = Keeper::Application;
+            let origin = Origin::Keep { due, keeper };
+            self.put_records(Purpose::Lease, alloc::vec![(*hidden).into()], origin);
+        }
+
         let origin = match keep {
             _ if !is_first => Origin::Republished { due },
             Some(keeper) => Origin::Keep { due, keeper },
@@ -271,7 +299,7 @@ impl<A: Address> Kademlia<A> {
         };
         self.put_records(Purpose::Query(query), entries, origin);
         for slot in released {
-            self.ask_store(Purpose::Released, StoreOp::Release { slot });
+            self.ask_store(Purpose::Lease, StoreOp::Release { slot, ended_by });
         }
     }
 

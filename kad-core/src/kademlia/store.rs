@@ -57,8 +57,8 @@ pub(super) enum Purpose<A> {
     Scan,
     /// Writing the newest version that a read has found.
     Refetched,
-    /// Ending the lease of a record that needs no republishing any more.
-    Released,
+    /// A change of a lease for which no query waits.
+    Lease,
     /// Signing postdated records again.
     Redate,
     /// Writing the records that `Redate` has signed again.
@@ -237,7 +237,7 @@ impl<A: Address> Kademlia<A> {
             Purpose::Sweep => self.with_cluster(|cluster| cluster.on_sweep_reply(reply)),
             Purpose::Scan => self.on_scanned(reply.into_due()),
             // After a failure, the next republication tries again.
-            Purpose::Released => {}
+            Purpose::Lease => {}
             Purpose::Refetched => {
                 // The store brings a lease forward if its new version expires sooner.
                 if reply.has_stored() {

@@ -218,6 +218,7 @@ impl<A> Get<A> {
             },
             client: None,
             keep: None,
+            hidden: None,
         })
     }
 

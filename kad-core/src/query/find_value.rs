@@ -377,7 +377,7 @@ impl<A: Address> FindValueTask<A> {
 
     fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
         match self.read {
-            _ if self.is_disputed() => false,
+            _ if self.is_disputed() || self.is_page_cut_short(lookup) => false,
             Read::First | Read::Large => !self.versions.is_empty(),
             Read::Quorum | Read::Page(_) => {
                 !self.has_overflow() && self.has_quorum_of_holders(lookup)
@@ -604,7 +604,7 @@ impl<A: Address> FindValueTask<A> {
             Read::Providers(wanted) if wanted < usize::MAX => self.versions.records_by_trust(),
             _ => self.versions.records().collect(),
         };
-        let next = (self.cursor.as_ref()).and_then(|cursor| cursor.end(is_complete));
+        let next = self.end_of_page(lookup);
         let is_covered = |record: &&Record| next.is_none_or(|next| record.subkey() <= next);
         let is_withdrawn = |record: &Record| kind.has_subkeys() && !record.is_live(self.policy.now);
         let records = records.into_iter().filter(is_covered).cloned();

@@ -325,18 +325,22 @@ impl RawRecord {
         Self::parse(bytes.into(), checked.expiry)
     }
 
-    /// Returns this record with another [expiry](Self::expiry). Unless it is an immutable value or
-    /// has a horizon, a record expires no sooner than it [ceases to be valid](Self::valid_until).
+    /// Returns this record with another [expiry](Self::expiry), as far as it can have that expiry.
+    ///
+    /// Unless it is an immutable value or has a horizon, a record expires no sooner than it
+    /// [ceases to be valid](Self::valid_until). A typed record without a version expires no later: as a
+    /// marker, it would hide newer values that merely sort before it.
     #[must_use]
-    pub fn with_expiry(&self, expiry: UnixTime) -> Self {
-        let may_expire_sooner = self.kind() == Kind::Immutable || self.has_horizon();
+    pub fn with_expiry(&self, mut expiry: UnixTime) -> Self {
+        if self.kind() != Kind::Immutable && !self.has_horizon() {
+            expiry = expiry.max(self.valid_until());
+        }
+        if matches!(self.kind(), Kind::Application(_)) && self.version() == 0 {
+            expiry = expiry.min(self.valid_until());
+        }
         Self {
             bytes: self.bytes.clone(),
-            expiry: if may_expire_sooner {
-                expiry
-            } else {
-                expiry.max(self.valid_until())
-            },
+            expiry,
         }
     }
 

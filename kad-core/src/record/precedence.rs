@@ -11,12 +11,23 @@ use crate::{PublicKey, UnixTime};
 /// The order is by version, then tombstones after values, then by value, author and dates. So
 /// concurrent writers end with the same value on all nodes, and a republication changes no winner.
 /// Replicas of one record are equal whatever their expiries, unless it is an immutable value.
+///
+/// A signed record that was issued after another version had ended wins even with a smaller version.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
-    version_order(a, b)
+    (starts_again(a, b).cmp(&starts_again(b, a)))
+        .then_with(|| version_order(a, b))
         .then_with(|| a.valid_until().cmp(&b.valid_until()))
         .then_with(|| a.end().cmp(&b.end()))
         .then_with(|| a.has_horizon().cmp(&b.has_horizon()))
+}
+
+/// Whether `later` was signed after `ended` had ceased to be valid. Any stranger can store an ended version as a
+/// marker, which must not hide what its owner has written since. Only trusted nodes have markers that never expire.
+fn starts_again(later: &RawRecord, ended: &RawRecord) -> bool {
+    later.kind() == Kind::Signed
+        && later.issued() >= Some(ended.valid_until())
+        && ended.expiry() != UnixTime::NEVER
 }
 
 /// Compares two records of one slot like [`precedence`], but regardless of their dates. A record is

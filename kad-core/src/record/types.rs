@@ -84,8 +84,8 @@ pub trait RecordType: Send + Sync + 'static {
 pub struct Checked {
     /// The subkey. [`Subkey::NONE`] if a key has only one record.
     pub subkey: Subkey,
-    /// The version. If it expires before a version that it replaces, its holders keep it for that
-    /// long, to refuse smaller versions.
+    /// The version, which should only grow. If it expires before a version that it replaces, its holders keep
+    /// it for that long, to refuse smaller versions. Version 0 is never kept beyond its expiry.
     pub version: u64,
     /// The time at which the record expires, but no later than the maximum TTL of the network
     /// after it was written, unless the type [has horizons](RecordType::HAS_HORIZON). If this time is derived from `now`, the TTL counts from the

@@ -42,7 +42,7 @@ pub fn next_version<'a>(
         None => issued + rules.max_ttl,
         Some(_) => dated
             .filter(|previous| !previous.has_horizon())
-            .map_or(now, |previous| previous.end())
+            .map_or(issued, |previous| previous.end())
             .max(now + ttl),
     };
     SignedVersion {
@@ -128,17 +128,6 @@ pub fn reissue(
     }
     // The sizes and the TTL are those of a verified record.
     sign_again(record, signer, ttl, rules, now).ok()
-}
-
-/// Returns a typed record with the latest end that its type allows `now`, if that is later than its end.
-/// This needs no key, as the value stays the same.
-#[must_use]
-pub fn renew(record: &Record, rules: &Rules, now: UnixTime) -> Option<Record> {
-    let Kind::Application(id) = record.kind() else {
-        return None;
-    };
-    let renewed = Record::typed(id, record.name(), record.as_raw().value(), rules, now).ok()?;
-    precedence(&renewed, record).is_gt().then_some(renewed)
 }
 
 /// Whether a lease can keep a record alive: it is an immutable value or a tombstone, it has a horizon, one

@@ -12,6 +12,7 @@
 //! The application gets its result as soon as `is_decided` finds a quorum. The query then continues
 //! in the background, and `complete` sends the record to the remaining holders.
 
+use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -40,6 +41,8 @@ pub(crate) struct Write {
     pub(crate) client: Option<Source>,
     /// [`PutOptions::keep`](crate::operation::PutOptions::keep).
     pub(crate) keep: Option<Keeper>,
+    /// A predecessor with a later horizon, until which a lease of the record has to last.
+    pub(crate) hidden: Option<Box<Record>>,
 }
 
 #[derive(Debug)]
@@ -62,6 +65,8 @@ pub(crate) struct StoreTask<A> {
     client: Option<Source>,
     /// [`Write::keep`].
     pub(crate) keep: Option<Keeper>,
+    /// [`Write::hidden`].
+    pub(crate) hidden: Option<Box<Record>>,
     /// Whether the write returned before reaching its quorum because holders reported a newer
     /// version.
     is_contested: bool,
@@ -112,6 +117,7 @@ impl<A: Address> StoreTask<A> {
             recipients: Vec::new(),
             client: None,
             keep: None,
+            hidden: None,
             is_contested: false,
             voters: Voters::new(policy.network, policy.k),
             knows_closest: false,
@@ -135,6 +141,7 @@ impl<A: Address> StoreTask<A> {
         Self {
             client: write.client,
             keep: write.keep,
+            hidden: write.hidden,
             voters,
             ..task
         }

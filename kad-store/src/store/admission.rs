@@ -81,7 +81,7 @@ impl Store {
     /// maximum record size, or a sixteenth of the capacity if the store is tiny.
     pub(super) fn admit_large_value(&self, source: Source) -> Result<(), Full> {
         let bytes = (self.limits.max_bytes / 16).clamp(MIN_COUNTED_BYTES, MAX_RECORD as u64);
-        self.admit_growth(Kind::Immutable, source, bytes, bytes)
+        self.admit_growth(false, source, bytes, bytes)
     }
 
     /// Notifies the readers whether the store is full, which they report in their coverage.
@@ -101,7 +101,6 @@ impl Store {
         slot: &Slot,
         before: Option<Entry>,
         new: &Entry,
-        is_overwrite: bool,
     ) -> Result<Result<Obsolete, Full>, StoreError> {
         let old = before.filter(|before| !before.has_expired(self.totals.now()));
 
@@ -110,13 +109,13 @@ impl Store {
         if old.is_some_and(|old| new.deletes(&old)) {
             return Ok(Ok(Vec::new()));
         }
-        // Nor is a subnet refused a new version in the space that it has been given.
+        // Nor is a subnet refused a new version, or a later expiry of a version, in the space that it has been given.
         let takes_no_more = |old: Entry| {
             let is_same_subnet = old.source == new.source;
             let is_same_form = old.is_tombstone == new.is_tombstone;
             is_same_subnet && is_same_form && new.counted_bytes() <= old.counted_bytes()
         };
-        if is_overwrite && old.is_some_and(takes_no_more) {
+        if slot.kind != Kind::Immutable && old.is_some_and(takes_no_more) {
             return Ok(Ok(Vec::new()));
         }
         // The shared set must reach a full node too, because its entries may free space there.
@@ -126,6 +125,10 @@ impl Store {
 
         // The records that are kept for clients have a limit of their own.
         let source = new.lease_ttl.map_or(new.source, |_| Source::UNKNOWN);
+
+        // The reserve is for small signed records, and for the successors that a keeper has to follow.
+        let is_small = slot.kind != Kind::Immutable && new.counted_bytes() <= MIN_COUNTED_BYTES;
+        let may_use_reserve = is_small || old.is_some_and(|old| old.is_kept);
 
         // Take the old version out of the totals during the check, so that the slot is not counted
         // twice. Nothing may return early until it has been put back.
@@ -149,7 +152,7 @@ impl Store {
                     Err(Full::Quota)
                 }
             }
-            _ => self.admit_growth(slot.kind, source, new.counted_bytes(), growth),
+            _ => self.admit_growth(may_use_reserve, source, new.counted_bytes(), growth),
         };
         self.totals.replace(None, before);
 
@@ -165,15 +168,14 @@ impl Store {
     /// previous version. The totals must not include that version.
     fn admit_growth(
         &self,
-        kind: Kind,
+        may_use_reserve: bool,
         source: Source,
         bytes: u64,
         growth: u64,
     ) -> Result<(), Full> {
         let quotas = self.totals.quotas();
         let source = self.share_of(source);
-        // Only small signed records may use the reserve.
-        let (capacity, disk) = if kind != Kind::Immutable && bytes <= MIN_COUNTED_BYTES {
+        let (capacity, disk) = if may_use_reserve {
             (self.limits.max_bytes, self.disk.small_signed)
         } else {
             (

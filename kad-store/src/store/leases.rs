@@ -4,9 +4,10 @@ use kad_core::driver::Origin;
 use kad_core::limits::Source;
 use kad_core::operation::Keeper;
 use kad_core::record::{REDATED_VERSION, RawRecord, Slot, version_order};
-use kad_core::{Duration, NodeId, Rules, UnixTime};
+use kad_core::{Duration, Kind, NodeId, Rules, UnixTime};
 
-use super::{MAX_BATCH_SLOTS, SlotWrite, Store};
+use super::writes::SlotWrite;
+use super::{MAX_BATCH_SLOTS, Store};
 use crate::meta::MetaChanges;
 use crate::tables::SlotContent;
 use crate::{Entry, Meta, Put, StoreError};
@@ -41,6 +42,9 @@ impl Lease {
 
         let (ttl, due) = match write.origin {
             Origin::Keep { due, .. } => (held_ttl, due),
+            Origin::Lease { due } if write.has_horizon && write.slot.kind == Kind::Signed => {
+                (Duration::ZERO, due)
+            }
             Origin::Republished { due } if was_kept => (held_ttl, due),
             Origin::Lease { due } | Origin::Republished { due } => (held_ttl.max(ttl), due),
             // A peer's write never postpones the republishing of a lease. If the new version
@@ -59,15 +63,14 @@ impl Lease {
                 },
                 _,
             ) => Source::UNKNOWN,
-            (_, Some((_, old))) => old.source,
             (
                 Origin::Keep {
                     keeper: Keeper::Client { source, .. },
                     ..
                 },
-                None,
-            ) => source,
-            (_, None) => Source::UNKNOWN,
+                _,
+            ) if !was_kept => source,
+            (_, held) => held.map_or(Source::UNKNOWN, |(_, old)| old.source),
         };
         Some(Self {
             ttl,
@@ -125,12 +128,11 @@ impl Store {
     }
 
     /// Whether a slot may be kept as `new`, within the limit for the clients of a gateway.
-    pub(super) fn may_keep(&self, keeper: Keeper, old: Option<Entry>, new: &Entry) -> bool {
+    pub(super) fn may_keep(&self, keeper: Keeper, old: Option<Entry>) -> bool {
         let Keeper::Client { source, limit } = keeper else {
             return true;
         };
-        let is_counted = old.is_some_and(|old| old.is_kept) || new.source.is_unknown();
-        is_counted
+        old.is_some_and(|old| old.is_kept)
             || self
                 .totals
                 .kept_for_clients()
@@ -141,16 +143,23 @@ impl Store {
     ///
     /// # Errors
     /// As for [`put`](Self::put).
-    pub fn release_lease(&mut self, slot: &Slot) -> Result<(), StoreError> {
-        let now = self.totals.now();
-        let is_needed = |SlotContent { raw, entry }| {
-            let is_valid = raw.is_none_or(|raw: RawRecord| raw.valid_until() > now);
-            entry.is_kept && (is_valid || entry.hides_until > now)
-        };
-        if self.content_of(slot)?.is_some_and(is_needed) {
+    pub fn release_lease(&mut self, slot: &Slot, ended_by: UnixTime) -> Result<(), StoreError> {
+        let Some(SlotContent {
+            raw: Some(raw),
+            entry,
+        }) = self.content_of(slot)?
+        else {
             return Ok(());
+        };
+        let is_done = if entry.is_kept {
+            raw.valid_until().max(entry.hides_until) <= ended_by
+        } else {
+            raw.end() == UnixTime::NEVER
+        };
+        if is_done {
+            self.stop_republishing(slot, true)?;
         }
-        self.stop_republishing(slot, true)
+        Ok(())
     }
 
     /// Ends the lease of a record.

@@ -7,7 +7,7 @@ use kad_core::record::{RawRecord, breaks_condition, precedence, version_order};
 use kad_core::{Duration, Kind, UnixTime};
 
 use super::Store;
-use crate::Entry;
+use crate::{Entry, Put};
 
 /// How long a slot keeps its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,14 +64,16 @@ impl Store {
 
         // A version with a horizon may be due at its holders, and its keeper needs time to find the successor.
         let max_ttl = (self.rules.as_ref()).map_or(Duration::ZERO, |rules| rules.max_ttl);
+        let expiry = (own.expiry.max(entry.expiry)).max(hides_until.min(now + max_ttl));
         Lifespan {
-            expiry: (own.expiry.max(entry.expiry)).max(hides_until.min(now + max_ttl)),
+            expiry: new.with_expiry(expiry).expiry(),
             hides_until,
         }
     }
 
-    /// The lifespan of the `stored` record after `other` has failed to replace it.
-    pub(super) fn outlast(&self, entry: &Entry, stored: &RawRecord, other: &RawRecord) -> Lifespan {
+    /// The lifespan of the `stored` record after a put has failed to replace it.
+    pub(super) fn outlast(&self, entry: &Entry, stored: &RawRecord, put: Put<'_>) -> Lifespan {
+        let other = put.record.as_raw();
         let mut lifespan = Lifespan::of(entry);
 
         // An extension moves the record to the quota of its sender, so only a kind that has keepers gets one.
@@ -80,11 +82,17 @@ impl Store {
         let is_extension =
             precedence(other, stored).is_eq() && (has_keepers || kind == Kind::Immutable);
 
-        if is_extension || may_return(other, stored) {
-            lifespan.expiry = lifespan.expiry.max(other.expiry());
+        // The writer of an unsigned condition tries again once the stored record has expired.
+        let is_attempt = put.expected.is_some() && other.condition().is_none();
+        let must_hide = may_return(other, stored) && !is_attempt;
+
+        if is_extension || must_hide {
+            lifespan.expiry = stored
+                .with_expiry(entry.expiry.max(other.expiry()))
+                .expiry();
         }
         // Without a known predecessor, an older announcement says nothing about the latest announcement.
-        if may_return(other, stored) && (other.has_horizon() || entry.has_replaced()) {
+        if must_hide && (other.has_horizon() || entry.has_replaced()) {
             lifespan.hides_until = lifespan.hides_until.max(other.valid_until());
         }
         lifespan

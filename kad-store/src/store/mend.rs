@@ -186,7 +186,7 @@ impl Store {
         }
 
         let raw = body.and_then(|body| RawRecord::parse(body, indexed.unwrap_or_default()).ok());
-        let raw = raw.map(|raw| raw.with_expiry(times.expiry.unwrap_or(raw.expiry())));
+        let raw = raw.map(|raw| raw.with_expiry(times.expiry.unwrap_or_else(|| raw.expiry())));
         let entry = match &raw {
             Some(raw) => Entry::of(raw),
             None => unknown_entry(slot, times.expiry.unwrap_or(UnixTime::NEVER)),

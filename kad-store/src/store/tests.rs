@@ -1,8 +1,10 @@
 //! What a batch bounds, and what it does not write.
 
+use kad_core::limits::Source;
 use kad_core::{Duration, NetworkId, Parameters, Rules};
 
 use super::*;
+use crate::Put;
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 

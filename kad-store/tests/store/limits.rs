@@ -308,18 +308,19 @@ pub(super) fn withdrawals(samples: &Samples, open: Open<'_>) {
     store.keep(&announced(1));
     store.keep(&announced(2));
     store.keep(&withdrawn(2));
-    same(
-        &store.put(&withdrawn(4)),
-        &Verdict::KeyFull,
-        "a withdrawal displaces nothing",
-    );
     store.keep(&announced(3));
-    same(
-        &store.put(&announced(4)),
-        &Verdict::KeyFull,
-        "an announcement is never displaced",
-    );
+    store.keep(&withdrawn(4));
+    for refused in [announced(5), withdrawn(5)] {
+        same(
+            &store.put(&refused),
+            &Verdict::KeyFull,
+            "nothing is displaced while an announcement could return",
+        );
+    }
+
+    store.0.set_time(announced(2).expiry());
+    store.keep(&samples.provider(5, key(5), 2, Some(b"here")));
     store.flush();
-    let held = [1, 2, 3].map(|number| store.get(&announced(number).slot()).is_some());
-    same(&held, &[true, false, true], "the withdrawal has given way");
+    let held = [2, 4].map(|number| store.get(&withdrawn(number).slot()).is_some());
+    same(&held, &[false, true], "the spent withdrawal has given way");
 }

@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use kad_node::testing::{self, Network};
 use kad_node::{Builder, Contact, Decision, Kind, ModePolicy, Node, NodeId, topic_key};
 use kad_test_support::seeds_from;
@@ -220,12 +221,8 @@ fn a_subnet_of_keepers_stays_within_its_quota_and_stores_nothing_beyond_the_maxi
             check_space(&network, &nodes[0]).await;
 
             pass(&network, 7 * DAY).await;
-            let top = nodes[0].diagnostics().top_subnets().await;
-            let mut senders = top.stored_bytes.iter().chain(&top.passed_on_bytes);
-            assert!(
-                senders.all(|(subnet, _)| subnet.to_string() != SUBNET),
-                "{top:?}"
-            );
+            let held = nodes[0].local_store().records(None);
+            assert_eq!(held.try_collect::<Vec<_>>().await.unwrap(), []);
         });
     }
 }

@@ -266,3 +266,23 @@ fn a_horizon_is_from_a_second_to_ten_years_and_takes_the_place_of_a_ttl() {
         }
     });
 }
+
+#[test]
+fn an_open_network_that_becomes_private_keeps_its_records_until_their_horizons() {
+    testing::run(5, async |network| {
+        let mut nodes = start(&network, 3, open()).await;
+        let put = nodes[0].signed().put(SALT, "me").owner(&owner());
+        put.horizon(YEAR).wait_for_all().await.unwrap();
+        let value = note("ann", 1, network.now() + YEAR, "hello");
+        let put = nodes[0].records::<Notes<true>>().put("wall", value);
+        put.wait_for_all().await.unwrap();
+
+        for node in &mut nodes {
+            let private = |builder: Builder| builder.network_kind(NetworkKind::Private);
+            *node = network.restart_with(node, private).await.unwrap();
+        }
+        pass(&network, 9 * DAY).await;
+        assert_eq!(profile(&nodes[1]).await.unwrap(), "me");
+        assert_eq!(notes::<true>(&nodes[1]).await, ["hello"]);
+    });
+}

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kad_core::limits::Source;
 use kad_core::Kind;
+use kad_core::limits::Source;
 use kad_core::record::{Slot, Terms};
 use kad_node::testing::{self, Network};
 use kad_node::unstable::gateway;
@@ -290,50 +290,130 @@ fn a_keeper_with_the_key_does_not_sign_a_version_again() {
     });
 }
 
-async fn keep_notes<const HAS_HORIZON: bool>(network: Network) {
-    let nodes = start(&network, 5, open()).await;
-    let wall = nodes[0].records::<Notes<HAS_HORIZON>>();
-    let horizon = network.now() + YEAR;
-    let others = (0..90).map(|author| ("wall", note(&author.to_string(), 1, horizon, "other")));
-    wall.put_many(others).await.unwrap();
-    let first = note("ann", 1, horizon, "first");
-    wall.put("wall", &first).await.unwrap();
+#[test]
+fn a_keeper_follows_one_entry_of_a_typed_record_up_to_its_deletion() {
+    testing::run(8, async |network| {
+        let nodes = start(&network, 5, open()).await;
+        let wall = nodes[0].records::<Notes<true>>();
+        let horizon = network.now() + YEAR;
+        let others = (0..90).map(|author| ("wall", note(&author.to_string(), 1, horizon, "other")));
+        wall.put_many(others).await.unwrap();
+        let first = note("ann", 1, horizon, "first");
+        wall.put("wall", &first).await.unwrap();
 
-    let keeper = client(&network).await;
-    let records = keeper.records::<Notes<HAS_HORIZON>>();
-    records.keep("wall", Subkey::of(b"ann")).await.unwrap();
-    wall.put("wall", note("ann", 2, horizon, "second"))
-        .await
-        .unwrap();
-    pass(&network, 9 * DAY).await;
-    assert_eq!(notes::<HAS_HORIZON>(&nodes[1]).await, ["second"]);
-
-    let writer = client(&network).await;
-    let deletion = note("ann", 3, horizon, "deleted");
-    writer
-        .records::<Notes<HAS_HORIZON>>()
-        .delete("wall", deletion)
-        .await
-        .unwrap();
-    network.crash(&writer).await;
-    pass(&network, 9 * DAY).await;
-    wall.put("wall", &first).await.unwrap_err();
-    assert!(notes::<HAS_HORIZON>(&nodes[1]).await.is_empty());
-
-    let kept: Vec<Kept> = records.kept().try_collect().await.unwrap();
-    assert!(kept[0].entry.is_deletion);
-    assert!(
-        records
-            .stop_keeping("wall", Subkey::of(b"ann"))
+        let keeper = client(&network).await;
+        let records = keeper.records::<Notes<true>>();
+        records.keep("wall", Subkey::of(b"ann")).await.unwrap();
+        wall.put("wall", note("ann", 2, horizon, "second"))
             .await
-            .unwrap()
-    );
+            .unwrap();
+        pass(&network, 9 * DAY).await;
+        assert_eq!(notes::<true>(&nodes[1]).await, ["second"]);
+
+        let writer = client(&network).await;
+        let deletion = note("ann", 3, horizon, "deleted");
+        writer
+            .records::<Notes<true>>()
+            .delete("wall", deletion)
+            .await
+            .unwrap();
+        network.crash(&writer).await;
+        pass(&network, 9 * DAY).await;
+        wall.put("wall", &first).await.unwrap_err();
+        assert!(notes::<true>(&nodes[1]).await.is_empty());
+
+        let kept: Vec<Kept> = records.kept().try_collect().await.unwrap();
+        assert!(kept[0].entry.is_deletion);
+        assert!(
+            records
+                .stop_keeping("wall", Subkey::of(b"ann"))
+                .await
+                .unwrap()
+        );
+    });
 }
 
 #[test]
-fn a_keeper_follows_one_entry_of_a_typed_record_up_to_its_deletion() {
-    testing::run(8, keep_notes::<true>);
-    testing::run(8, keep_notes::<false>);
+fn a_keeper_above_its_equal_quota_keeps_its_entries() {
+    testing::run(11, async |network| {
+        let nodes = start(&network, 6, open()).await;
+        let write = async |node: &Node, author: &str| {
+            let value = note(
+                author,
+                network.now().as_secs(),
+                network.now() + YEAR,
+                "hello",
+            );
+            node.records::<Notes<true>>()
+                .put("wall", value)
+                .republish()
+                .await
+                .unwrap();
+        };
+        for author in 0..80 {
+            write(&nodes[0], &author.to_string()).await;
+        }
+        for (number, node) in nodes.iter().enumerate().skip(1) {
+            write(node, &format!("other-{number}")).await;
+        }
+
+        pass(&network, 9 * DAY).await;
+        network.crash(&nodes[0]).await;
+        assert_eq!(notes::<true>(&nodes[1]).await.len(), 85);
+    });
+}
+
+#[test]
+fn a_keeper_whose_clock_is_beyond_the_horizon_for_a_while_goes_on() {
+    testing::run(12, async |network| {
+        let nodes = start(&network, 5, open()).await;
+        write(&network, Some("me"), Some(30 * DAY)).await;
+        let keeper = client(&network).await;
+        keep(&keeper).await;
+
+        network.set_clock_offset(&keeper, 40 * 86_400);
+        network.sleep(HOUR).await;
+        network.set_clock_offset(&keeper, 0);
+        pass(&network, 12 * DAY).await;
+        assert_eq!(profile(&nodes[0]).await.unwrap(), "me");
+    });
+}
+
+#[test]
+fn a_writer_that_republishes_a_shorter_version_keeps_it_until_the_horizon_that_it_replaces() {
+    testing::run(13, async |network| {
+        let nodes = start(&network, 5, open()).await;
+        write(&network, Some("first"), Some(YEAR)).await;
+        let first = saved_profile(&nodes[0]).await;
+        let writer = network
+            .start(open().mode(ModePolicy::Client).signer(owner()))
+            .await
+            .unwrap();
+        let put = writer.signed().put(SALT, "second").owner(&owner());
+        put.horizon(2 * DAY).republish().await.unwrap();
+        assert_eq!(kept(&writer).await[0].until, first.end());
+
+        // The writer has the key, but is only a keeper.
+        let put = nodes[1].signed().put(SALT, "third").owner(&owner());
+        put.ttl(DAY).await.unwrap();
+        pass(&network, 16 * DAY).await;
+        nodes[0].put_record(first).await.unwrap_err();
+        assert_eq!(profile(&nodes[2]).await, None);
+    });
+}
+
+#[test]
+fn a_watch_reports_that_a_record_without_a_keeper_has_lapsed() {
+    testing::run(14, async |network| {
+        let nodes = start(&network, 4, open()).await;
+        write(&network, Some("me"), Some(YEAR)).await;
+        let mut watch = nodes[0].signed().watch(owner().node_id(), SALT);
+        assert!(matches!(watch.next().await, Some(Ok(Change::Written(_)))));
+
+        pass(&network, 8 * DAY).await;
+        let next = tokio::time::timeout(8 * HOUR, watch.next()).await.unwrap();
+        assert!(matches!(next, Some(Ok(Change::Expired { .. }))), "{next:?}");
+    });
 }
 
 #[test]
@@ -354,7 +434,14 @@ fn pages_get_their_quota_of_a_gateways_keeps_also_after_a_restart() {
                     nodes[0] = network.restart(&nodes[0]).await.unwrap();
                 }
                 let subnet = number / 10;
-                match gateway::keep(&nodes[0], Slot::new(key, Kind::Signed), page(subnet as u8), 10).await {
+                match gateway::keep(
+                    &nodes[0],
+                    Slot::new(key, Kind::Signed),
+                    page(subnet as u8),
+                    10,
+                )
+                .await
+                {
                     Ok(kept) => kept_by_subnet[subnet] += usize::from(kept.is_for_client),
                     Err(error) => assert!(matches!(error, NodeError::StoreFull), "{error:?}"),
                 }

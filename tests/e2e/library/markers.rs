@@ -4,7 +4,7 @@ use kad_core::record::{KeyValueVersion, MAX_CLOCK_SKEW, Terms};
 use kad_core::{Announcement, Verdict};
 use kad_node::testing;
 use kad_node::unstable::gateway;
-use kad_node::{Kind, NetworkKind, Node, Record, topic_key};
+use kad_node::{Kind, NetworkKind, Node, Record, RecordType as _, topic_key};
 
 use super::horizons::{
     HORIZON, Notes, SALT, Stranger, YEAR, note, notes, of_kind, open, owner, profile, signed,
@@ -31,7 +31,7 @@ fn no_version_returns_after_a_shorter_successor_even_if_all_holders_are_replaced
                     .await
                     .unwrap();
 
-                let typed = Kind::Application(<Notes<false> as kad_node::RecordType>::ID);
+                let typed = Kind::Application(Notes::<false>::ID);
                 for (key, kind) in [
                     (key, Kind::Signed),
                     (topic, Kind::Provider),
@@ -130,6 +130,47 @@ fn a_trusted_holder_keeps_a_marker_until_the_horizon_or_for_good() {
             put.expected(0).await.unwrap();
         });
     }
+}
+
+#[test]
+fn a_replayed_marker_hides_nothing_that_was_written_after_its_end() {
+    testing::run(6, async |network| {
+        let nodes = start(&network, 5, open()).await;
+        let ended = signed(&nodes[0], Some("old"), HOUR, Terms::default());
+        let value = note("ann", 0, network.now() + HOUR, "online");
+        let status = Record::typed(
+            Notes::<false>::ID,
+            b"wall",
+            value.as_bytes(),
+            nodes[0].rules(),
+            network.now(),
+        );
+        pass(&network, DAY).await;
+
+        // The versions start again, or the type has none. This value sorts before the old value.
+        let put = nodes[0].signed().put(SALT, "new").owner(&owner());
+        put.version(1).ttl(DAY).await.unwrap();
+        let value = format!("ann 0 0{} away", (network.now() + DAY).as_secs());
+        nodes[0]
+            .records::<Notes<false>>()
+            .put("wall", value)
+            .await
+            .unwrap();
+
+        let newcomers = start(&network, 1, open()).await;
+        for record in [ended, status.unwrap()] {
+            let marker = record.with_expiry(network.now() + DAY);
+            let stranger = Stranger::new(&network);
+            stranger.store(&newcomers, &marker, false).await;
+            let verdicts = stranger.store(&nodes, &marker, false).await;
+            assert!(
+                !verdicts.iter().any(Verdict::is_acknowledgement),
+                "{verdicts:?}"
+            );
+        }
+        assert_eq!(profile(&newcomers[0]).await.unwrap(), "new");
+        assert_eq!(notes::<false>(&newcomers[0]).await, ["away"]);
+    });
 }
 
 #[test]

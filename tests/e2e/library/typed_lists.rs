@@ -174,3 +174,37 @@ fn the_entries_of_a_key_that_has_refused_some_end_with_an_error() {
         assert!(matches!(items[100..], [Err(NodeError::IncompleteList)]));
     });
 }
+
+#[test]
+fn one_holder_with_made_up_entries_does_not_stall_a_cursor() {
+    testing::run(6, async |network| {
+        let nodes = start(&network, 5, open().max_subkeys(1000)).await;
+        let expiry = network.now() + DAY;
+        let records = (0..90).map(|author| ("wall", note(&author.to_string(), 1, expiry, "hello")));
+        let wall = nodes[0].records::<Wall>();
+        wall.put_many(records).wait_for_all().await.unwrap();
+
+        // One large entry fills a page, so this holder would end each page after one entry.
+        network.disconnect(&nodes[4]);
+        let large = "x".repeat(66_000);
+        for author in 100..200 {
+            let value = note(&author.to_string(), 1, expiry, &large);
+            nodes[4]
+                .records::<Wall>()
+                .put("wall", value)
+                .quorum(1)
+                .await
+                .unwrap();
+        }
+        network.reconnect(&nodes[4]);
+
+        for reader in [&nodes[1], &nodes[4]] {
+            let wall = reader.records::<Wall>();
+            let first = wall.page("wall", None).await.unwrap();
+            let second = wall.page("wall", first.next).await.unwrap();
+            let entries = first.entries.iter().chain(&second.entries);
+            assert_eq!(entries.filter(|entry| entry.value.len() < 100).count(), 90);
+            assert_eq!(second.next, None);
+        }
+    });
+}

@@ -266,7 +266,7 @@ class Client:
         question = FindValue(records.signed_key(owner, salt), RecordKind.SIGNED, min_version=min_version)
         answers = await self._gather_answers(question)
         found = [record for answer in answers.values() for record in answer]
-        newest = max(found, key=lambda record: record.rank, default=None)
+        newest = records.newest_signed(found)
         if newest is None or not self.is_open:
             return newest
 
@@ -315,7 +315,8 @@ class Client:
     ) -> tuple[list[Provider | Typed], bytes | None]:
         """The live records after a cursor in the order of their subkeys, and the new cursor unless the list ends."""
         newest: dict[bytes, Provider | Typed] = {}
-        ends: list[bytes] = []
+        # For each holder, the subkey after which it has more.
+        ends: dict[bytes, bytes | None] = {}
 
         async def ask(contact: Contact) -> list[Contact]:
             after = cursor
@@ -331,14 +332,16 @@ class Client:
             else:
                 raise BadAnswer("a holder that does not fill its page")
 
-            if has_more:
-                ends.append(values.next)
+            if received or has_more:
+                ends[contact.id] = values.next if has_more else None
             for record in received:
                 newest[record.subkey] = max(record, newest.get(record.subkey, record), key=lambda one: one.rank)
             return values.contacts or await self.find_node(contact, key)
 
         await self._read(key, ask, lambda: newest)
-        end = min(ends, default=None)
+        # The greatest subkey up to which a majority of the holders has sent everything.
+        ascending = sorted(ends.values(), key=lambda end: (end is None, end or b""))
+        end = ascending[(len(ascending) - 1) // 2] if ascending else None
         covered = [newest[subkey] for subkey in sorted(newest) if end is None or subkey <= end]
         return [record for record in covered if record.is_live(int(time.time()))], end
 

@@ -527,6 +527,13 @@ def _tombstone(flags: int, content: bytes) -> bool:
     return bool(flags & TOMBSTONE)
 
 
+def newest_signed(found: list[SignedRecord]) -> SignedRecord | None:
+    """The version with precedence. A version that had ended before another was issued does not count."""
+    issued = max((record.issued for record in found), default=0)
+    current = [record for record in found if record.valid_until > issued or record.issued == issued]
+    return max(current, key=lambda record: record.rank, default=None)
+
+
 def replica_expiry(record: Dated, remaining: int, network: Network, now: int) -> int:
     """The time at which the sender of a record drops its replica, or wants it dropped (section 8)."""
     if remaining == 0:
@@ -534,6 +541,8 @@ def replica_expiry(record: Dated, remaining: int, network: Network, now: int) ->
     expiry = min(now + remaining, NEVER)
     if not record.has_horizon:
         expiry = max(expiry, record.valid_until)
+    if isinstance(record, Typed) and record.version == 0:
+        expiry = min(expiry, record.valid_until)
 
     record_type = network.types.get(record.KIND)
     if isinstance(record, SignedRecord) or (record_type and record_type.has_horizons):

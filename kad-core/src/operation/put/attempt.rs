@@ -1,5 +1,7 @@
 //! The version that a put is about to send or has sent, and how it is signed.
 
+use alloc::boxed::Box;
+
 use super::lifetime::{Lifetime, Permanence};
 use crate::config::QUERY_TIMEOUT;
 use crate::interface::draft::{Draft, NextVersion, PutOptions, Writer};
@@ -216,6 +218,12 @@ impl Attempt {
             Objections::Majority
         };
 
+        let outlasts_record = |previous: &Record| {
+            previous.has_horizon()
+                && previous.end() > self.record.end()
+                && !self.lifetime.is_trusted
+        };
+
         Write {
             record: self.record.clone(),
             expected: options.expected,
@@ -230,6 +238,7 @@ impl Attempt {
             },
             client: options.client,
             keep: options.keep,
+            hidden: self.previous.clone().filter(outlasts_record).map(Box::new),
         }
     }
 

@@ -20,7 +20,7 @@ use crate::lookup::Lookup;
 use crate::protocol::message::Coverage;
 use crate::quorum::{Decision, Goal, Reason, Shortfall, Tally, Vote, decide};
 use crate::routing::holders;
-use crate::{Address, Kind, NodeId, Read};
+use crate::{Address, Kind, NodeId, Read, Subkey};
 
 /// Requests that a read sends beyond its quorum, so that slow and dead holders rarely delay it.
 const SPARE_REQUESTS: usize = 2;
@@ -68,22 +68,45 @@ impl<A: Address> FindValueTask<A> {
     }
 
     fn is_quorum(&self, holders: HolderSet, lookup: &Lookup<A>) -> bool {
-        let mut poll = self.voters.poll(self.request.key, lookup.candidates());
-        poll.local = self.policy.holder_id.map(|_| Vote::Pending);
-        let indexed = self.holders.iter().enumerate();
-        for (_, holder) in indexed.filter(|(index, _)| holders.contains(*index)) {
-            match &holder.contact {
-                Some(peer) if lookup.is_among_closest(peer.id) => poll.cast(peer, Vote::Yes),
-                Some(_) => {}
-                None => {
-                    let vote = |id| self.local_vote(id, lookup, Evidence::Records);
-                    poll.local = self.policy.holder_id.map(vote);
-                }
-            }
-        }
-
-        let tally = poll.tally(self.request.kind, self.policy.k, false);
+        let is_among_them = |node| {
+            let mut all = self.holders.iter();
+            all.position(|holder| peer_id(holder) == node)
+                .is_some_and(|index| holders.contains(index))
+        };
+        let tally = self.tally_of(lookup, Evidence::Records, is_among_them);
         decide(&tally, Goal::Confirm { answers: None }).is_met()
+    }
+
+    /// The last subkey of a page; `None` if the read has no cursor, or has reached the end of the list.
+    pub(super) fn end_of_page(&self, lookup: &Lookup<A>) -> Option<Subkey> {
+        let cursor = self.cursor.as_ref()?;
+        let ends = cursor.ends();
+        let is_confirmed = |end: &Option<Subkey>| {
+            let tally = self.tally_of(lookup, Evidence::Reliable, |node| cursor.covers(node, *end));
+            self.confirm(&tally).is_met()
+        };
+
+        let mut candidates = [None]
+            .into_iter()
+            .chain(ends.iter().rev().copied().map(Some));
+        let confirmed = candidates.find(is_confirmed);
+        confirmed.unwrap_or_else(|| ends.first().copied())
+    }
+
+    /// Whether further answers could make a page longer, because a stranger may have cut it short.
+    pub(super) fn is_page_cut_short(&self, lookup: &Lookup<A>) -> bool {
+        let Some(cursor) = self
+            .cursor
+            .as_ref()
+            .filter(|_| !self.policy.network.trusts_peers)
+        else {
+            return false;
+        };
+        let Some(end) = self.end_of_page(lookup) else {
+            return false;
+        };
+        let has_gone_further = |holder| cursor.covers(peer_id(holder), None);
+        cursor.ends().last() > Some(&end) || self.holders.iter().any(has_gone_further)
     }
 
     /// Whether the requests in flight are likely to complete the quorum.
@@ -91,6 +114,7 @@ impl<A: Address> FindValueTask<A> {
         if self.read != Read::Quorum
             || self.has_overflow()
             || self.is_disputed()
+            || self.is_page_cut_short(lookup)
             || self.defence.is_probing()
         {
             return false;
@@ -292,6 +316,16 @@ impl<A: Address> FindValueTask<A> {
     }
 
     fn tally(&self, lookup: &Lookup<A>, evidence: Evidence) -> Tally {
+        self.tally_of(lookup, evidence, |_| true)
+    }
+
+    /// A tally in which only the nodes that `counts` selects can vote yes; `None` is this node.
+    fn tally_of(
+        &self,
+        lookup: &Lookup<A>,
+        evidence: Evidence,
+        counts: impl Fn(Option<NodeId>) -> bool,
+    ) -> Tally {
         let has_ended = evidence != Evidence::Records;
         // Writes reach the closest nodes, so only these reliably have the newest version. The
         // lookups of the Sybil defence have other targets.
@@ -300,14 +334,17 @@ impl<A: Address> FindValueTask<A> {
         let mut poll = self.voters.poll(self.request.key, lookup.candidates());
         for (peer, coverage) in self.answers.values() {
             match self.vote(Some(peer.id), *coverage, evidence) {
-                Vote::Yes if !is_near(peer.id) => {}
+                Vote::Yes if !is_near(peer.id) || !counts(Some(peer.id)) => {}
                 vote => poll.cast(peer, vote),
             }
         }
         poll.local = self
             .policy
             .holder_id
-            .map(|id| self.local_vote(id, lookup, evidence));
+            .map(|id| match self.local_vote(id, lookup, evidence) {
+                Vote::Yes if !counts(None) => Vote::Pending,
+                vote => vote,
+            });
         poll.tally(self.request.kind, self.policy.k, has_ended)
     }
 

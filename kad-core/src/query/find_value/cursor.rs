@@ -1,10 +1,10 @@
 //! Where a page of a list ends.
 //!
 //! Holders may have different subkeys, so their pages end at different places. The page of the reader ends
-//! where the shortest of them ends, as only that part was seen by a quorum. A holder has to fill its page
-//! before it can end the page of the reader, or one holder could keep all readers from making progress.
+//! at the greatest subkey up to which a quorum has sent everything. So no holder can make the reader skip
+//! an entry, or hold it back with subkeys that it has made up.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::LARGE_PAGE_BYTES;
 use crate::protocol::message::MAX_RECORDS;
@@ -53,13 +53,17 @@ impl Cursor {
         next.filter(|_| !progress.is_full())
     }
 
-    /// The last subkey of the page; `None` if it reaches the end of the list. Unless the read `is_complete`
-    /// without them, the holders that have not filled their pages count too.
-    pub(super) fn end(&self, is_complete: bool) -> Option<Subkey> {
-        let holders = self.0.values();
-        holders
-            .filter(|progress| progress.is_full() || !is_complete)
+    /// The subkeys at which the pages of holders with further records end, ascending.
+    pub(super) fn ends(&self) -> BTreeSet<Subkey> {
+        self.0
+            .values()
             .filter_map(|progress| progress.next)
-            .min()
+            .collect()
+    }
+
+    /// Whether a node that has answered has sent all its records up to `end`, which is `None` for the whole list.
+    pub(super) fn covers(&self, node: Option<NodeId>, end: Option<Subkey>) -> bool {
+        let next = self.0.get(&node).and_then(|progress| progress.next);
+        next.is_none_or(|next| end.is_some_and(|end| end <= next))
     }
 }

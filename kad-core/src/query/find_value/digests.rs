@@ -139,10 +139,11 @@ impl<A: Address> Digests<A> {
             let Found::Record(record) = found else {
                 continue;
             };
-            if record.kind().has_one_version() {
+            // A smaller version can win against a marker.
+            if record.kind().has_one_version() && record.expiry() <= record.valid_until() {
                 let needed = record
                     .condition()
-                    .map_or(record.version(), |expected| expected + 1);
+                    .map_or_else(|| record.version(), |expected| expected + 1);
                 self.newest = self.newest.max(needed);
             }
             if self.known_bytes < MAX_KNOWN_BYTES {

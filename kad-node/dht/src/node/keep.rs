@@ -10,7 +10,7 @@ use std::ops::RangeBounds;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use kad_core::limits::Source;
 use kad_core::operation::{Draft, Keeper, PutOptions};
-use kad_core::record::{Slot, renew};
+use kad_core::record::Slot;
 use kad_core::{Key, Kind, Read, Record, UnixTime};
 
 use super::{LocalStore, Node, ReadOptions};
@@ -54,10 +54,8 @@ impl Node {
         };
 
         let entry = self.read_store(move |reader| reader.entry(&slot)).await?;
-        let (hides_until, source) = entry
-            .map_or((record.valid_until(), Source::UNKNOWN), |entry| {
-                (entry.hides_until, entry.source)
-            });
+        let hides_until = entry.map(|entry| entry.hides_until).unwrap_or_default();
+        let source = entry.map_or(Source::UNKNOWN, |entry| entry.source);
         Ok(self.to_kept(&record, hides_until, source))
     }
 
@@ -78,7 +76,7 @@ impl Node {
         if self.inner.policy.is_own(&record) {
             return Err(Refusal::new("only its node republishes a peer record").into());
         }
-        Ok(renew(&record, self.rules(), self.now()).unwrap_or(record))
+        Ok(record)
     }
 
     fn to_kept(&self, record: &Record, hides_until: UnixTime, source: Source) -> Kept {

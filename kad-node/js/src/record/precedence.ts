@@ -1,7 +1,8 @@
 /** The order of the versions of a record. */
 
 import { compare, max, toHex } from "../bytes.js";
-import type { KadRecord } from "./layout.js";
+import { NEVER } from "../time.js";
+import { Kind, type KadRecord } from "./layout.js";
 
 /** Orders records without their dates, so a republication equals the original. */
 export function versionOrder(a: KadRecord, b: KadRecord): number {
@@ -13,9 +14,15 @@ export function versionOrder(a: KadRecord, b: KadRecord): number {
   );
 }
 
+/** Whether `later` was signed after `ended` had expired, so that a marker of `ended` does not hide it. */
+function startsAgain(later: KadRecord, ended: KadRecord): boolean {
+  return later.kind === Kind.signed && later.issued >= ended.expiry && ended.hidesUntil !== NEVER;
+}
+
 /** Positive if `a` replaces `b`. */
 export function precedence(a: KadRecord, b: KadRecord): number {
   return (
+    Number(startsAgain(a, b)) - Number(startsAgain(b, a)) ||
     versionOrder(a, b) ||
     Number(a.expiry - b.expiry) ||
     Number(a.end - b.end) ||

@@ -27,6 +27,10 @@ export function withRemaining(
   if (remaining === 0n || record.kind === Kind.immutable) {
     return record;
   }
+  // A typed record without a version is never a marker.
+  if (isTyped(record.kind) && record.version === 0n) {
+    return record;
+  }
   const mayHideHorizon = record.kind === Kind.signed || type?.hasHorizon;
   const latest = mayHideHorizon ? NEVER : record.expiry + network.maxTtl + 2n * MAX_CLOCK_SKEW;
   return { ...record, hidesUntil: max(record.expiry, min(now + remaining, latest)) };

@@ -86,13 +86,17 @@ impl Target {
         self.kind == Some(NetworkKind::Open)
     }
 
+    fn is_trusted(&self) -> bool {
+        self.kind.is_some_and(NetworkKind::is_trusted)
+    }
+
     /// Whether a record has to be read. An immutable value is valid in any network that allows its
     /// size, and the shared set belongs to its application.
     pub(super) fn may_affect(&self, slot: &Slot, entry: &Entry) -> bool {
         let is_too_large = entry.length > (IMMUTABLE_HEADER_BYTES + self.rules.max_value) as u64;
         match slot.kind {
             Kind::Immutable => is_too_large && entry.replicas != ReplicaClass::Shared,
-            Kind::Application(_) => is_too_large || self.may_have_longer_ttls,
+            Kind::Application(_) => is_too_large || self.may_have_longer_ttls || self.is_trusted(),
             Kind::Signed | Kind::Provider | Kind::KeyValue => true,
         }
     }
@@ -101,6 +105,23 @@ impl Target {
         if raw.value().len() > self.rules.max_value {
             return Outcome::Unusable;
         }
+
+        // Trusted nodes have no keepers, so they hold a record for as long as it or its predecessor is valid.
+        let needed = raw.valid_until().max(entry.hides_until);
+        let extended = raw.with_expiry(needed);
+        if self.is_trusted()
+            && self.rules.has_horizons(raw.kind())
+            && extended.expiry() > raw.expiry()
+            && raw.expiry() > now
+        {
+            return match self.carry(&extended, entry, now) {
+                Outcome::Fits => self.verify(&extended).map_or(Outcome::Fits, |record| {
+                    Outcome::Replace(self.replacement(raw, record, entry, true, now))
+                }),
+                outcome => outcome,
+            };
+        }
+
         if raw.author().is_none() {
             return self.carry_unsigned(raw, entry, now);
         }
@@ -280,7 +301,7 @@ impl Target {
             Kind::Signed => !raw.has_horizon() && entry.lease_ttl.is_some_and(has_no_ttl),
             _ => false,
         };
-        lasts && raw.expiry() != UnixTime::NEVER && self.kind.is_some_and(NetworkKind::is_trusted)
+        lasts && raw.expiry() != UnixTime::NEVER && self.is_trusted()
     }
 
     /// Signs a record as permanent, under its own version. `None` if only its owner could.

@@ -181,9 +181,11 @@ impl Driver {
                 (!storage.run(load, self.on_written(id))).then_some(StoreReply::Failed)
             }
             StoreOp::Check { record, purpose } => return self.check(id, record, purpose),
-            StoreOp::Release { slot } => {
+            StoreOp::Release { slot, ended_by } => {
                 let release = move |store: &mut Store| {
-                    store.release_lease(&slot).map(|()| StoreReply::LeaseEnded)
+                    store
+                        .release_lease(&slot, ended_by)
+                        .map(|()| StoreReply::LeaseEnded)
                 };
                 (!storage.run(release, self.on_written(id))).then_some(StoreReply::Failed)
             }

@@ -137,7 +137,7 @@ impl Records<'_> {
         pages.try_flatten().boxed()
     }
 
-    /// Keeps one entry alive for as long as its type accepts its value, as
+    /// Keeps one entry of a type [with horizons](RecordType::HAS_HORIZON) alive, as
     /// [`SignedRecords::keep`](super::SignedRecords::keep) does for a signed record.
     ///
     /// # Errors

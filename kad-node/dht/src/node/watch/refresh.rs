@@ -224,11 +224,12 @@ impl Refresher {
 
         self.view.send_modify(|view| {
             view.failure.clone_from(&failure);
-            view.is_authoritative = self.node.network_kind().has_roster()
-                && found.is_confirmed()
-                && (found.is_complete || !kind.has_subkeys());
+            let is_complete = found.is_confirmed() && (found.is_complete || !kind.has_subkeys());
+            view.is_authoritative = is_complete && self.node.network_kind().has_roster();
             if view.is_authoritative {
                 view.overrule(&before, &found);
+            } else if is_complete {
+                view.remove_lapsed(&before, &found);
             }
             view.on_read(&found, stats, self.node.now());
         });

@@ -115,6 +115,17 @@ impl View {
         }
     }
 
+    /// Removes the records with a horizon that the view had `before` a complete read, and that no holder has.
+    pub(super) fn remove_lapsed(&mut self, before: &[Record], found: &Found<NodeAddress>) {
+        let read = found.records.iter().chain(&found.withdrawals);
+        let read = BTreeSet::from_iter(read.map(|record| record.subkey()));
+        for record in before {
+            if record.has_horizon() && !read.contains(&record.subkey()) {
+                self.remove_unchanged(record);
+            }
+        }
+    }
+
     fn merge_read(&mut self, read: &[&Record], now: UnixTime) {
         let mut outdated = BTreeSet::new();
         if self.kind.has_subkeys() && self.would_be_half_full(read) {
@@ -187,7 +198,7 @@ impl View {
             return false;
         }
 
-        // A keeper extends a record with a horizon without a notification.
+        // A keeper extends a record with a horizon without a notification, so only a read shows that it has lapsed.
         let record = &record.with_expiry(record.expiry().max(record.valid_until()));
         if let Some((held, sender)) = self.records.get_mut(&slot.subkey)
             && held.expiry() > now
