@@ -12,7 +12,7 @@ use crate::{PublicKey, UnixTime};
 /// concurrent writers end with the same value on all nodes, and a republication changes no winner.
 /// Replicas of one record are equal whatever their expiries, unless it is an immutable value.
 ///
-/// A signed record that was issued after another version had ended wins even with a smaller version.
+/// A signed record that was issued after the end of a marker wins against it, even with a smaller version.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
     (starts_again(a, b).cmp(&starts_again(b, a)))
@@ -26,6 +26,7 @@ pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
 /// marker, which must not hide what its owner has written since. Only trusted nodes have markers that never expire.
 fn starts_again(later: &RawRecord, ended: &RawRecord) -> bool {
     later.kind() == Kind::Signed
+        && ended.expiry() > ended.valid_until()
         && later.issued() >= Some(ended.valid_until())
         && ended.expiry() != UnixTime::NEVER
 }

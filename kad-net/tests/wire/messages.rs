@@ -94,9 +94,12 @@ pub(crate) fn record(kind: Kind) -> BoxedStrategy<Record> {
         1 => Just(UnixTime::NEVER),
     ];
     let records = prop_oneof![plain.clone(), record_issued_at(kind, NOW - LONGEST)];
-    let extended = (records, expiry).prop_map(|(record, expiry)| {
-        Record::verify(record.as_raw().with_expiry(expiry), &rules(), NOW).expect("a valid replica")
-    });
+    let extended = (records, expiry)
+        .prop_map(|(record, expiry)| record.as_raw().with_expiry(expiry))
+        .prop_filter("a typed record without a version is no marker", |raw| {
+            raw.expiry() > NOW
+        })
+        .prop_map(|raw| Record::verify(raw, &rules(), NOW).expect("a valid replica"));
     prop_oneof![plain, extended].boxed()
 }
 

@@ -284,7 +284,8 @@ pub(super) fn leased(samples: &Samples, open: Open<'_>) {
         "the owner serves it immediately",
     );
     let older = samples.signed(b"a", 1, Some(b"older"));
-    let replayed = store.put_with(Put::sent_by(&older, Source::new(1)));
+    let brief = samples.signed_until(b"a", 1, Some(b"older"), END);
+    let replayed = store.put_with(Put::sent_by(&brief, Source::new(1)));
     same(
         &replayed,
         &Verdict::Stale { current: 2 },

@@ -305,6 +305,7 @@ pub(super) fn withdrawals(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited().with_max_subkeys(2)));
     let announced = |number| samples.provider(number, key(5), 0, Some(b"here"));
     let withdrawn = |number| samples.provider(number, key(5), 1, None);
+    store.0.set_time(announced(1).issued().unwrap());
     store.keep(&announced(1));
     store.keep(&announced(2));
     store.keep(&withdrawn(2));

@@ -35,6 +35,12 @@ async fn client(network: &Network) -> Node {
         .unwrap()
 }
 
+/// Passes days, and then the hour in which nodes end nothing after a jump of their clocks.
+async fn pass_and_settle(network: &Network, time: Duration) {
+    pass(network, time).await;
+    network.sleep(4 * HOUR).await;
+}
+
 /// The owner comes online for one write.
 async fn write(network: &Network, value: Option<&str>, horizon: Option<Duration>) {
     let tab = client(network).await;
@@ -103,7 +109,7 @@ fn outlive_the_owner(size: usize, days: u32) {
         }
 
         let keeper = network.restart(&keeper).await.unwrap();
-        pass(&network, DAY).await;
+        pass_and_settle(&network, DAY).await;
         assert_eq!(kept(&keeper).await, []);
         let key = signed_key(owner().node_id(), SALT.as_bytes());
         assert_eq!(replicas(&churning.nodes, key).await, 0);
@@ -196,7 +202,7 @@ fn a_keeper_keeps_an_ended_successor_until_the_horizon_that_it_has_replaced() {
             nodes[2].put_record(first.clone()).await.unwrap_err();
             assert_eq!(profile(&nodes[3]).await, None);
 
-            pass(&network, 5 * DAY).await;
+            pass_and_settle(&network, 5 * DAY).await;
             assert_eq!(kept(&keeper).await, []);
             assert_eq!(replicas(&nodes, first.key()).await, 0);
         });
@@ -284,7 +290,7 @@ fn a_keeper_with_the_key_does_not_sign_a_version_again() {
         let put = nodes[0].signed().put(SALT, "me").owner(&owner());
         put.ttl(DAY).await.unwrap();
         keep(&nodes[1]).await;
-        pass(&network, 2 * DAY).await;
+        pass_and_settle(&network, 2 * DAY).await;
         assert_eq!(profile(&nodes[2]).await, None);
         assert_eq!(kept(&nodes[1]).await, []);
     });

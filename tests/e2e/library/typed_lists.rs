@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kad_node::testing;
-use kad_node::{Entry, NetworkKind, Node, NodeError, RecordError, Subkey};
+use kad_node::{Entry, NetworkKind, Node, NodeError, Record, RecordError, RecordType as _, Subkey};
 
-use super::horizons::{Notes, note, notes, of_kind, open};
+use super::horizons::{Notes, Stranger, note, notes, of_kind, open};
 use super::quorums::start;
 use crate::support::{DAY, HOUR, MINUTE, pass, repair};
 
@@ -185,18 +185,19 @@ fn one_holder_with_made_up_entries_does_not_stall_a_cursor() {
         wall.put_many(records).wait_for_all().await.unwrap();
 
         // One large entry fills a page, so this holder would end each page after one entry.
-        network.disconnect(&nodes[4]);
+        let stranger = Stranger::new(&network);
         let large = "x".repeat(66_000);
         for author in 100..200 {
             let value = note(&author.to_string(), 1, expiry, &large);
-            nodes[4]
-                .records::<Wall>()
-                .put("wall", value)
-                .quorum(1)
-                .await
-                .unwrap();
+            let record = Record::typed(
+                Wall::ID,
+                b"wall",
+                value.as_bytes(),
+                nodes[4].rules(),
+                network.now(),
+            );
+            stranger.store(&nodes[4..], &record.unwrap(), false).await;
         }
-        network.reconnect(&nodes[4]);
 
         for reader in [&nodes[1], &nodes[4]] {
             let wall = reader.records::<Wall>();

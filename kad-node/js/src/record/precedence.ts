@@ -16,7 +16,8 @@ export function versionOrder(a: KadRecord, b: KadRecord): number {
 
 /** Whether `later` was signed after `ended` had expired, so that a marker of `ended` does not hide it. */
 function startsAgain(later: KadRecord, ended: KadRecord): boolean {
-  return later.kind === Kind.signed && later.issued >= ended.expiry && ended.hidesUntil !== NEVER;
+  const isMarker = ended.hidesUntil > ended.expiry && ended.hidesUntil !== NEVER;
+  return later.kind === Kind.signed && isMarker && later.issued >= ended.expiry;
 }
 
 /** Positive if `a` replaces `b`. */
