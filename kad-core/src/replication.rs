@@ -101,6 +101,9 @@ const EXPIRING_DIVISOR: u32 = 8;
 /// Interval at which a node removes expired records, unless it repairs more often.
 pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// A stranger can report conflicts at will, so at most one read in this time settles one.
+const SETTLEMENT_PERIOD: Duration = Duration::from_secs(2);
+
 /// Interval at which the nodes of a small cluster ping each other.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -133,8 +136,8 @@ pub(crate) struct Replication {
     /// The set is bounded because no new region is republished until it is empty. It can hold up to
     /// 1,024 records from each region that was in progress, plus the records from one census.
     pub(crate) outdated: BTreeSet<Slot>,
-    /// The earliest time for another read that decides between a swap and its rival.
-    pub(crate) next_settlement: Instant,
+    /// The period of the latest read that [decides](Self::poll_settlement) between a swap and its rival.
+    settlement_period: u16,
     /// Whether another repair follows the running one.
     pub(crate) is_repair_requested: bool,
     /// Whether the latest repair has fetched all that it could.
@@ -165,7 +168,7 @@ impl Replication {
             more_due: false,
             scan_after: None,
             outdated: BTreeSet::new(),
-            next_settlement: Instant::ZERO,
+            settlement_period: u16::MAX,
             is_repair_requested: false,
             has_fetched_all: false,
             has_made_progress: false,
@@ -208,6 +211,13 @@ impl Replication {
         let is_due = is_early || is_short || is_regular;
         self.more_due |= is_due;
         is_due
+    }
+
+    /// Whether a read may decide between a swap and its rival: once in each [`SETTLEMENT_PERIOD`].
+    pub(crate) fn poll_settlement(&mut self, now: Instant) -> bool {
+        // The number of the period wraps around, as it is only compared with the previous number.
+        let period = (now.since(Instant::ZERO).as_secs() / SETTLEMENT_PERIOD.as_secs()) as u16;
+        core::mem::replace(&mut self.settlement_period, period) != period
     }
 
     /// Adds scans for leases that fall due before the regular scans would find them, and whose own

@@ -446,7 +446,8 @@ class TestVerification:
         assert records.replica_expiry(BLOG, 60, NETWORK, NOW) == END
 
     def test_a_marker_is_limited_unless_it_can_hide_a_horizon(self) -> None:
-        for record in (HERE, CITY, DRAFT):
+        assert records.replica_expiry(DRAFT, records.NEVER, NETWORK, NOW) == DRAFT.valid_until
+        for record in (HERE, CITY, replace(DRAFT, version=1)):
             limit = record.valid_until + NETWORK.max_ttl + 1200
             assert records.replica_expiry(record, records.NEVER, NETWORK, NOW) == limit
         for record in (BLOG, RECORDS["typed horizon"]):

@@ -47,9 +47,6 @@ const EARLY_DIVISOR: u32 = 4;
 /// that end has expired in a network with the default maximum TTL.
 const MAX_WAIT_FOR_SUCCESSOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The least time between two reads that [settle a conflict](Kademlia::settle_conflict).
-const SETTLEMENT_INTERVAL: Duration = Duration::from_secs(2);
-
 impl<A: Address> Kademlia<A> {
     /// Removes the records that have expired according to both the local clock and the contacts'
     /// clocks. Does nothing while the time is uncertain, because removal cannot be undone.
@@ -229,9 +226,7 @@ impl<A: Address> Kademlia<A> {
     /// Asks the other holders of a signed record which of two rival versions prevails. A stranger can cause
     /// this at will, so it has a rate, and leaves capacity for republishing. The next repair asks again.
     pub(super) fn settle_conflict(&mut self, slot: Slot) {
-        let now = self.now.monotonic;
-        if now >= self.replication.next_settlement && self.republish_capacity() > 2 {
-            self.replication.next_settlement = now + SETTLEMENT_INTERVAL;
+        if self.republish_capacity() > 2 && self.replication.poll_settlement(self.now.monotonic) {
             self.refetch(slot);
         }
     }

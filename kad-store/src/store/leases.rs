@@ -1,12 +1,11 @@
-//! Begins, passes on and ends leases, and updates the `Meta` rows that are stored alongside the records.
+//! Ends leases, and updates the `Meta` rows that are stored alongside the records.
 
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
 use kad_core::operation::Keeper;
 use kad_core::record::{REDATED_VERSION, RawRecord, Slot, version_order};
-use kad_core::{Duration, Kind, NodeId, Rules, UnixTime};
+use kad_core::{Duration, NodeId, Rules, UnixTime};
 
-use super::writes::SlotWrite;
 use super::{MAX_BATCH_SLOTS, Store};
 use crate::meta::MetaChanges;
 use crate::tables::SlotContent;
@@ -15,71 +14,6 @@ use crate::{Entry, Meta, Put, StoreError};
 /// Limit on the rows waiting for a flush. It is checked before each update, so the last update can
 /// exceed it.
 const MAX_BATCH_ROWS: usize = 4 * MAX_BATCH_SLOTS;
-
-/// The lease of a slot, as its [`Entry`] has it.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Lease {
-    pub(super) ttl: Duration,
-    pub(super) due: UnixTime,
-    pub(super) is_kept: bool,
-    /// The client for which the record is kept; [`Source::UNKNOWN`] for this node.
-    pub(super) source: Source,
-}
-
-impl Lease {
-    /// The lease of a slot with the entry `old` after a write, if it has one then.
-    pub(super) fn after(write: &SlotWrite<'_>, old: Option<Entry>, now: UnixTime) -> Option<Self> {
-        let held = old.and_then(|old| {
-            let ttl = match old.lease_ttl {
-                Some(_) if write.ends_lease && old.is_kept => Duration::ZERO,
-                ttl => ttl.filter(|_| !write.ends_lease)?,
-            };
-            Some((ttl, old))
-        });
-        let was_kept = held.is_some_and(|(_, old)| old.is_kept);
-        let held_ttl = held.map_or(Duration::ZERO, |(ttl, _)| ttl);
-        let ttl = Duration::from_secs(write.requested.secs_since(now).min(u32::MAX.into()));
-
-        let (ttl, due) = match write.origin {
-            Origin::Keep { due, .. } => (held_ttl, due),
-            Origin::Lease { due } if write.has_horizon && write.slot.kind == Kind::Signed => {
-                (Duration::ZERO, due)
-            }
-            Origin::Republished { due } if was_kept => (held_ttl, due),
-            Origin::Lease { due } | Origin::Republished { due } => (held_ttl.max(ttl), due),
-            // A peer's write never postpones the republishing of a lease. If the new version
-            // expires sooner, the lease becomes due no later than halfway through the new TTL.
-            Origin::Peer(_) | Origin::ReadRepair(_) => match held? {
-                (_, old) if write.requested < old.expiry => (held_ttl, old.due.min(now + ttl / 2)),
-                (_, old) => (held_ttl, old.due),
-            },
-        };
-        let source = match (write.origin, held) {
-            (
-                Origin::Lease { .. }
-                | Origin::Keep {
-                    keeper: Keeper::Application,
-                    ..
-                },
-                _,
-            ) => Source::UNKNOWN,
-            (
-                Origin::Keep {
-                    keeper: Keeper::Client { source, .. },
-                    ..
-                },
-                _,
-            ) if !was_kept => source,
-            (_, held) => held.map_or(Source::UNKNOWN, |(_, old)| old.source),
-        };
-        Some(Self {
-            ttl,
-            due,
-            is_kept: was_kept || write.has_horizon || matches!(write.origin, Origin::Keep { .. }),
-            source,
-        })
-    }
-}
 
 impl Store {
     /// Reads and changes the rows of [`Meta`]. If `update` succeeds, the next flush commits its

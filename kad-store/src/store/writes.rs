@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use kad_core::driver::Origin;
 use kad_core::limits::Source;
+use kad_core::operation::Keeper;
 use kad_core::record::{Content, RawRecord, Slot, breaks_condition, corrects_date};
-use kad_core::{Key, Kind, RecordError, UnixTime, Verdict};
+use kad_core::{Duration, Key, Kind, RecordError, UnixTime, Verdict};
 
 use super::Store;
 use super::admission::Full;
 use super::damage::judge_against_damaged;
-use super::leases::Lease;
 use super::markers::Lifespan;
 use crate::tables::SlotContent;
 use crate::{Entry, Put, StoreError};
@@ -25,19 +25,19 @@ enum Version<'a> {
 
 /// A write to one slot.
 #[derive(Debug)]
-pub(super) struct SlotWrite<'a> {
-    pub(super) slot: Slot,
+struct SlotWrite<'a> {
+    slot: Slot,
     /// The current entry of the slot.
     before: Option<Entry>,
     version: Version<'a>,
     lifespan: Lifespan,
-    pub(super) origin: Origin,
+    origin: Origin,
     /// The time until which the writer wants the record to last.
-    pub(super) requested: UnixTime,
+    requested: UnixTime,
     /// Whether the write ends a lease of the slot.
-    pub(super) ends_lease: bool,
+    ends_lease: bool,
     /// Whether the record has a horizon, so that a lease keeps it.
-    pub(super) has_horizon: bool,
+    has_horizon: bool,
 }
 
 impl SlotWrite<'_> {
@@ -56,6 +56,71 @@ impl SlotWrite<'_> {
             ends_lease: false,
             has_horizon: false,
         }
+    }
+}
+
+/// The lease of a slot, as its [`Entry`] has it.
+#[derive(Debug, Clone, Copy)]
+struct Lease {
+    ttl: Duration,
+    due: UnixTime,
+    is_kept: bool,
+    /// The client for which the record is kept; [`Source::UNKNOWN`] for this node.
+    source: Source,
+}
+
+impl Lease {
+    /// The lease of a slot with the entry `old` after a write, if it has one then.
+    fn after(write: &SlotWrite<'_>, old: Option<Entry>, now: UnixTime) -> Option<Self> {
+        let held = old.and_then(|old| {
+            let ttl = match old.lease_ttl {
+                Some(_) if write.ends_lease && old.is_kept => Duration::ZERO,
+                ttl => ttl.filter(|_| !write.ends_lease)?,
+            };
+            Some((ttl, old))
+        });
+        let was_kept = held.is_some_and(|(_, old)| old.is_kept);
+        let held_ttl = held.map_or(Duration::ZERO, |(ttl, _)| ttl);
+        let ttl = Duration::from_secs(write.requested.secs_since(now).min(u32::MAX.into()));
+
+        let (ttl, due) = match write.origin {
+            Origin::Keep { due, .. } => (held_ttl, due),
+            Origin::Lease { due } if write.has_horizon && write.slot.kind == Kind::Signed => {
+                (Duration::ZERO, due)
+            }
+            Origin::Republished { due } if was_kept => (held_ttl, due),
+            Origin::Lease { due } | Origin::Republished { due } => (held_ttl.max(ttl), due),
+            // A peer's write never postpones the republishing of a lease. If the new version
+            // expires sooner, the lease becomes due no later than halfway through the new TTL.
+            Origin::Peer(_) | Origin::ReadRepair(_) => match held? {
+                (_, old) if write.requested < old.expiry => (held_ttl, old.due.min(now + ttl / 2)),
+                (_, old) => (held_ttl, old.due),
+            },
+        };
+        let source = match (write.origin, held) {
+            (
+                Origin::Lease { .. }
+                | Origin::Keep {
+                    keeper: Keeper::Application,
+                    ..
+                },
+                _,
+            ) => Source::UNKNOWN,
+            (
+                Origin::Keep {
+                    keeper: Keeper::Client { source, .. },
+                    ..
+                },
+                _,
+            ) if !was_kept => source,
+            (_, held) => held.map_or(Source::UNKNOWN, |(_, old)| old.source),
+        };
+        Some(Self {
+            ttl,
+            due,
+            is_kept: was_kept || write.has_horizon || matches!(write.origin, Origin::Keep { .. }),
+            source,
+        })
     }
 }
 
