@@ -96,7 +96,7 @@ pub(crate) fn record(kind: Kind) -> BoxedStrategy<Record> {
     let records = prop_oneof![plain.clone(), record_issued_at(kind, NOW - LONGEST)];
     let extended = (records, expiry)
         .prop_map(|(record, expiry)| record.as_raw().with_expiry(expiry))
-        .prop_filter("a typed record without a version is no marker", |raw| {
+        .prop_filter("a marker of a typed record needs a version", |raw| {
             raw.expiry() > NOW
         })
         .prop_map(|raw| Record::verify(raw, &rules(), NOW).expect("a valid replica"));

@@ -9,7 +9,8 @@ use kad_core::record::{Slot, Terms};
 use kad_node::testing::{self, Network};
 use kad_node::unstable::gateway;
 use kad_node::{
-    Change, Kept, ModePolicy, NetworkKind, Node, NodeError, Parameters, Subkey, signed_key,
+    Change, Decision, Kept, ModePolicy, NetworkKind, Node, NodeError, Parameters, Subkey,
+    signed_key,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -17,7 +18,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::horizons::{
     HORIZON, Notes, SALT, YEAR, note, notes, of_kind, open, owner, profile, saved_profile, signed,
 };
-use super::quorums::start;
+use super::quorums::{Rule, start};
 use crate::support::{DAY, HOUR, MINUTE, pass, replicas};
 
 async fn kept(node: &Node) -> Vec<Kept> {
@@ -340,6 +341,45 @@ fn a_keeper_follows_one_entry_of_a_typed_record_up_to_its_deletion() {
 }
 
 #[test]
+fn a_keeper_does_not_prolong_a_type_without_horizons_beyond_a_deletion_that_it_has_missed() {
+    testing::run(15, async |network| {
+        let nodes = start(&network, 5, open()).await;
+        let wall = nodes[0].records::<Notes<false>>();
+        let expiry = network.now() + YEAR;
+        wall.put("wall", note("ann", 1, expiry, "first"))
+            .await
+            .unwrap();
+        let keeper = client(&network).await;
+        let records = keeper.records::<Notes<false>>();
+        records.keep("wall", Subkey::of(b"ann")).await.unwrap();
+
+        network.crash(&keeper).await;
+        let deletion = note("ann", 2, expiry, "deleted");
+        wall.delete("wall", deletion).await.unwrap();
+        pass(&network, 9 * DAY).await;
+        network.restart(&keeper).await.unwrap();
+        pass_and_settle(&network, DAY).await;
+        assert!(notes::<false>(&nodes[1]).await.is_empty());
+    });
+}
+
+#[test]
+fn a_holder_that_never_decides_prolongs_a_keep_by_a_week_at_most() {
+    testing::run(16, async |network| {
+        let _holders = start(&network, 4, open()).await;
+        write(&network, Some("me"), Some(2 * DAY)).await;
+        let keeper = client(&network).await;
+        keep(&keeper).await;
+        let _faulty = start(&network, 1, open().validator(Rule(|_, _| Decision::Later))).await;
+
+        pass_and_settle(&network, 4 * DAY).await;
+        assert_eq!(kept(&keeper).await.len(), 1, "it may have a successor");
+        pass_and_settle(&network, 6 * DAY).await;
+        assert_eq!(kept(&keeper).await, []);
+    });
+}
+
+#[test]
 fn a_keeper_above_its_equal_quota_keeps_its_entries() {
     testing::run(11, async |network| {
         let nodes = start(&network, 6, open()).await;
@@ -457,6 +497,21 @@ fn pages_get_their_quota_of_a_gateways_keeps_also_after_a_restart() {
             assert_eq!(kept(&nodes[0]).await.len(), 5);
         });
     }
+}
+
+#[test]
+fn a_page_that_asks_a_gateway_to_keep_its_own_leases_gets_no_more_than_its_quota() {
+    testing::run(17, async |network| {
+        let nodes = start(&network, 3, open()).await;
+        let page = Source::of_client([8, 8, 8, 8].into());
+        let mut accepted = 0;
+        for number in 0..10_u8 {
+            let put = nodes[0].signed().put([number], "me").ttl(DAY);
+            let slot = Slot::new(put.republish().await.unwrap().key, Kind::Signed);
+            accepted += usize::from(gateway::keep(&nodes[0], slot, page, 10).await.is_ok());
+        }
+        assert_eq!((accepted, kept(&nodes[0]).await.len()), (3, 3));
+    });
 }
 
 fn keep_many(count: u32) {

@@ -1,6 +1,6 @@
 //! A successor lasts for as long as the versions that it has replaced, whatever its own TTL.
 
-use kad_core::record::{KeyValueVersion, MAX_CLOCK_SKEW, Terms};
+use kad_core::record::{KeyValueVersion, MAX_CLOCK_SKEW, SignedVersion, Terms};
 use kad_core::{Announcement, Verdict};
 use kad_node::testing;
 use kad_node::unstable::gateway;
@@ -171,6 +171,47 @@ fn a_replayed_marker_hides_nothing_that_was_written_after_its_end() {
         assert_eq!(profile(&newcomers[0]).await.unwrap(), "new");
         assert_eq!(notes::<false>(&newcomers[0]).await, ["away"]);
     });
+}
+
+/// The marker beats the long version, that beats the restarted version, and that beats the marker.
+#[test]
+fn holders_agree_again_after_an_owner_has_restarted_its_versions_below_a_valid_version() {
+    for seed in 0..5 {
+        testing::run(seed, async |network| {
+            let nodes = start(&network, 9, open()).await;
+            let long = signed(&nodes[0], Some("long"), 6 * DAY, Terms::default());
+            network.sleep(MINUTE).await;
+            let short = signed(&nodes[0], Some("short"), HOUR, Terms::default());
+            pass(&network, DAY).await;
+
+            let now = network.now();
+            let version = SignedVersion {
+                salt: SALT.as_bytes(),
+                version: 1,
+                issued: now,
+                expiry: now + 5 * DAY,
+                value: Some(b"restarted"),
+            };
+            let restarted = Record::signed(&owner(), &version, nodes[0].rules(), now).unwrap();
+            let rivals = [short.with_expiry(long.end()), long, restarted];
+            for (third, rival) in nodes.chunks(3).zip(&rivals) {
+                let verdicts = Stranger::new(&network).store(third, rival, false).await;
+                assert_eq!(verdicts, [Verdict::Stored; 3]);
+            }
+
+            for _ in 0..3 {
+                repair(&nodes).await;
+                network.sleep(MINUTE).await;
+            }
+            let is_held_by_all = async |rival: &Record| {
+                let verdicts = Stranger::new(&network).store(&nodes, rival, false).await;
+                verdicts == [Verdict::Unchanged; 9]
+            };
+            let held = gateway::get(&nodes[0], rivals[0].key(), Kind::Signed).await;
+            let held = held.unwrap().first().cloned();
+            assert!(is_held_by_all(held.as_ref().unwrap_or(&rivals[0])).await);
+        });
+    }
 }
 
 #[test]

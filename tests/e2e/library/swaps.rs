@@ -1,5 +1,9 @@
 //! The condition of a compare-and-swap is signed, so no holder or gateway can strip it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
 use futures::{FutureExt as _, TryStreamExt as _};
 use kad_core::Verdict;
 use kad_core::limits::Source;
@@ -89,6 +93,36 @@ fn the_holders_of_an_open_network_refuse_a_swap_without_its_condition() {
             network.sleep(MINUTE).await;
             assert_eq!(stored_values(&nodes).await, ["rival"; 8]);
         }
+    });
+}
+
+#[test]
+fn a_stranger_that_passes_on_a_refused_swap_causes_fewer_messages_than_it_sends() {
+    const SENT: usize = 200;
+    testing::run(5, async |network| {
+        let nodes = start(&network, 8, open()).await;
+        let swap = withheld_swap(&network, &nodes[0]).await;
+        write_rival(&nodes[1], &swap).await;
+        network.set_latency(Duration::from_millis(5)..=Duration::from_millis(5));
+
+        let caused = Arc::new(AtomicUsize::new(0));
+        let addresses = Vec::from_iter(nodes.iter().map(|node| network.address(node)));
+        network.observe({
+            let caused = Arc::clone(&caused);
+            move |_, delivery| {
+                if delivery.from == addresses[0] && addresses.contains(&delivery.to) {
+                    caused.fetch_add(1, Relaxed);
+                }
+            }
+        });
+
+        let stranger = Stranger::new(&network);
+        for _ in 0..SENT {
+            stranger.store(&nodes[..1], &swap, true).await;
+            network.sleep(Duration::from_millis(50)).await;
+        }
+        let caused = caused.load(Relaxed);
+        assert!((1..SENT / 2).contains(&caused), "{caused}");
     });
 }
 

@@ -4,7 +4,9 @@ use alloc::vec;
 
 use super::*;
 use crate::lookup::LookupConfig;
-use crate::{Announcement, Key, Keypair, NetworkId, NetworkKind, Parameters, Rules, UnixTime};
+use crate::{
+    Announcement, Key, Keypair, NetworkId, NetworkKind, Parameters, Record, Rules, UnixTime,
+};
 
 /// A read of a node that stores nothing, and does not look beyond the k closest nodes.
 pub(crate) fn client_read<A: Address>(
