@@ -20,6 +20,7 @@ def test_a_daemon_with_a_public_address_founds_no_network_by_default(tmp_path):
                 assert words in daemon.said()
         with Daemon(lab.internet, [], "--data", str(tmp_path), listen=f"{host}:{PORT}"):
             assert ask(lab.internet, [f"{host}:{PORT}"], "put", "city", "Paris")["status"] == 0
+            assert ask(lab.internet, [], "ping", f"{host}:{PORT}")["status"] == 0
 
 
 def test_a_forwarded_port_lets_no_stranger_into_a_cluster(tmp_path):
@@ -57,6 +58,7 @@ def test_public_servers_with_a_secret_adopt_the_cluster_of_the_first(tmp_path):
         until("three servers store a pair", lambda: ask(home, seed, *put, *secret).get("replicas") == 3)
         assert ask(home, seed, "get", "city", *secret)["expires"] is None
         assert ask(home, seed, "get", "city")["status"] != 0
+        assert ask(home, [], "ping", *seed, *secret)["status"] == 0
 
 
 def test_a_daemon_adopts_the_cluster_that_mdns_finds(tmp_path):

@@ -16,7 +16,7 @@ use crate::cli::own_node::{self, client};
 use crate::cli::saved_settings::SavedSettings;
 use crate::members::NameOrId;
 use crate::net::{Mdns, WireAddress as _};
-use crate::{AppNode, NodeError, Peer};
+use crate::{AppNode, NetworkKind, NodeError, Peer};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  kad-node ping home\n  kad-node ping 192.0.2.7:4000")]
@@ -77,8 +77,10 @@ pub(crate) async fn execute(Args { target, network }: Args) -> CommandResult {
     resolved.map_err(|reason| {
         Failure::usage(ErrorChain(&reason)).with_hint("check the name, or give an IP address")
     })?;
-    let builder = client(settings.network_builder()?, client_key(None)?).mdns(Mdns::Off);
-    let node = own_node::spawn(builder).await?;
+
+    // The node joins no network. With a trusted kind, it would refuse a peer at a public address.
+    let builder = settings.network_builder()?.network_kind(NetworkKind::Open);
+    let node = own_node::spawn(client(builder, client_key(None)?).mdns(Mdns::Off)).await?;
     own_node::run(&node, async |node| ping(node, &peer).await).await
 }
 
