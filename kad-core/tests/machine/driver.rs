@@ -26,10 +26,13 @@ use kad_core::{
 
 const STEPS: usize = 120;
 
-/// Inputs after which a machine that gets no more commands must have ended all of its queries: each
+/// Timeouts after which a machine that gets no more commands must have ended all of its queries: each
 /// ends by its timeout, a minute away at most, and only responses could keep the clock from getting
 /// there.
 const MAX_STEPS_TO_REST: usize = 2_000;
+
+/// Replies of the store between two timeouts. A bulk write may need one for each of its records.
+const MAX_STORE_REPLIES_AT_ONCE: usize = 2_000;
 
 pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
     let parameters = Parameters::default();
@@ -727,17 +730,22 @@ impl Driven {
         self.feed(input)
     }
 
+    /// Fails all operations of the store, and those that their failures cause.
+    fn fail_store_operations(&mut self) {
+        for _ in 0..MAX_STORE_REPLIES_AT_ONCE {
+            let Some(id) = self.machine.pending_store_ops().next() else {
+                return;
+            };
+            let reply = StoreReply::Failed;
+            self.feed(Input::Store { id, reply });
+        }
+        panic!("the operations of the store do not end");
+    }
+
     /// No peer answers any more: everything must time out.
     fn rest(&mut self) {
         for _ in 0..MAX_STEPS_TO_REST {
-            let storing = self.machine.pending_store_ops().next();
-            if let Some(id) = storing {
-                self.feed(Input::Store {
-                    id,
-                    reply: StoreReply::Failed,
-                });
-                continue;
-            }
+            self.fail_store_operations();
             if self.machine.running_queries().is_empty() {
                 return;
             }
