@@ -11,7 +11,8 @@ use crate::NodeId;
 /// addresses. It clones them often, so use an `Arc` for more than 16 bytes.
 pub trait Address: Clone + PartialEq + fmt::Debug {
     /// The subnets by which the table limits the contacts of one operator; `None` for no limit, as
-    /// on loopback and in private networks.
+    /// on loopback and in private networks. An address that is dialled by a key, and has no proven IP
+    /// address, returns [`Subnets::UNKNOWN_HOST`].
     fn subnets(&self) -> Option<Subnets> {
         None
     }
@@ -56,6 +57,14 @@ pub(crate) const NARROW: Width = |subnets| subnets.narrow;
 pub(crate) const HOST: Width = |subnets| subnets.host;
 
 impl Subnets {
+    /// The subnets that all peers without a proven IP address share, as their keys cost nothing. They
+    /// have one quota, and an open network treats them as clients.
+    pub const UNKNOWN_HOST: Self = Self {
+        wide: 9 << 56,
+        narrow: 9 << 56,
+        host: 9 << 56,
+    };
+
     /// The subnets of an IP address in global scope, `None` for loopback, private, link-local and
     /// unspecified ones.
     #[must_use]

@@ -261,8 +261,12 @@ impl<A: Address> Kademlia<A> {
                 reply_to,
                 request,
             } => {
-                self.on_sender(&from, client_mode);
-                self.on_request(from, client_mode, reply_to, request);
+                // A server that has lost its direct path has not left, so it keeps counting for quorums.
+                let may_serve = self.config.policy().may_serve_at(&from.address);
+                if may_serve || client_mode {
+                    self.on_sender(&from, client_mode);
+                }
+                self.on_request(from, client_mode || !may_serve, reply_to, request);
             }
             Input::AddressVerified { id, address } => {
                 self.on_address_verified(Handle::from_u64(id.0), address);

@@ -35,8 +35,9 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 pub use self::address::{
-    EncodeAddress, FIRST_USER_PORT, MAX_ADDRESS_BYTES, MAX_SOCKETS, MIN_SOCKET_BYTES, Scope,
-    read_known_socket, read_socket, read_sockets, write_socket, write_sockets,
+    EncodeAddress, FIRST_USER_PORT, MAX_ADDRESS_BYTES, MAX_LOCATOR_BYTES, MAX_SOCKETS,
+    MIN_SOCKET_BYTES, Scope, read_known_socket, read_located, read_socket, read_sockets,
+    write_located, write_socket, write_sockets,
 };
 use self::body::{BodyReader, BodyWriter};
 pub use self::contacts::{MIN_CONTACT_BYTES, read_contact, write_contact};
@@ -173,6 +174,7 @@ pub struct Codec {
     scope: Scope,
     external_address: Option<SocketAddr>,
     software_version: Option<&'static str>,
+    reads_locators: bool,
     /// The version of the frames that it encodes.
     version: u8,
     newest_version: u8,
@@ -188,6 +190,7 @@ impl Codec {
             scope,
             external_address: None,
             software_version: None,
+            reads_locators: false,
             version: VERSION,
             newest_version: NEWEST_VERSION,
             dropped: Arc::default(),
@@ -207,6 +210,13 @@ impl Codec {
     #[must_use]
     pub const fn with_software_version(mut self, version: &'static str) -> Self {
         self.software_version = Some(version);
+        self
+    }
+
+    /// Whether the addresses in responses keep their [locators](BodyReader::with_locators). Default false.
+    #[must_use]
+    pub const fn with_locators(mut self, reads_locators: bool) -> Self {
+        self.reads_locators = reads_locators;
         self
     }
 
@@ -443,6 +453,7 @@ impl Codec {
         request: &Request,
     ) -> Result<Response<A>, DecodeError> {
         let (header, mut body) = body::open_up_to(&frame, self.newest_version)?;
+        body.reads_locators = self.reads_locators;
         let mut cx = Context::new(self, now, &frame);
         let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
         if let Response::Pong { stores, .. } | Response::Nodes { stores, .. } = &mut response {

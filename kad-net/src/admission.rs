@@ -24,6 +24,7 @@ mod exchange;
 mod gate;
 mod gated;
 mod known_peers;
+mod metadata;
 mod rule;
 mod secret;
 mod strangers;
@@ -54,7 +55,7 @@ pub enum AdmissionError {
     /// One end has a secret, and the other has not proven it.
     #[error("the two nodes do not have the same secret")]
     OtherSecret,
-    /// One end is in a trusted network without a secret, and the other has a public address.
+    /// One end is in a trusted network without a secret, and the other has a public or unknown address.
     #[error("a trusted network without a secret admits no peer at a public address")]
     PublicAddress,
     /// The rule of this node has panicked, or has missed its deadline.

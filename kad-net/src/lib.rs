@@ -58,13 +58,15 @@
 //! - [`quic::QuicTransport`] is the production transport. It also runs the NAT traversal state
 //!   machines in [`nat`]. Implement [`quic::DatagramSocket`] to run QUIC over something other than
 //!   UDP.
+//! - [`adapter::Adapter`] is the transport on the connections of an application, which dials peers by
+//!   their [`Locator`]. The crates `kad-iroh` and `kad-libp2p` build on it.
 //! - [`wire::Codec`] converts between messages and frames, and verifies every record it decodes.
 //! - [`admission::Gated`] wraps any transport to enforce bans and the application's
 //!   [`PeerRule`](admission::PeerRule).
 //!
 //! # Features
 //!
-//! - `quic` (default): the [`quic`] module, built on quinn and rustls. Without this feature, the
+//! - `quic` (default): the [`quic`] module, built on quinn and rustls, and [`adapter`]. Without this feature, the
 //!   crate opens no sockets.
 //!
 //! This crate is part of Nautilus KAD. Paths such as `docs/reference/protocol.md` refer to the
@@ -72,10 +74,13 @@
 #![forbid(unsafe_code)]
 
 pub mod access_link;
+#[cfg(feature = "quic")]
+pub mod adapter;
 pub mod admission;
 pub mod conformance;
 #[cfg(all(fuzzing, feature = "quic"))]
 pub mod fuzzing;
+mod locator;
 pub mod memory;
 pub mod nat;
 #[cfg(feature = "quic")]
@@ -92,6 +97,7 @@ pub mod wire;
 
 pub use kad_core::protocol::Failure;
 
+pub use self::locator::{LOCATOR_SIGN, Locator, ParseLocatorError};
 pub use self::transport::{
     Answer, BoxFuture, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats,
     WireAddress,

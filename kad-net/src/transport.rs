@@ -2,7 +2,7 @@
 //!
 //! A transport moves opaque frames between authenticated nodes. It knows no Kademlia messages,
 //! routing or retries, and has no request timeout, as the core sets the only deadline. This crate
-//! has two implementations, [`memory`](crate::memory) and `quic`, and a
+//! has three implementations, [`memory`](crate::memory), `quic` and `adapter`, and a
 //! [`conformance`](crate::conformance) suite for all others.
 
 use std::fmt;
@@ -16,10 +16,12 @@ use kad_core::protocol::Failure;
 use kad_core::wire::EncodeAddress;
 use kad_core::{Contact, NetworkId, NodeId};
 
+use crate::Locator;
+
 pub use futures::future::BoxFuture;
 pub use kad_core::wire::MAX_FRAME;
 
-/// An address that consists of a few IP sockets.
+/// An address that consists of a few IP sockets, and perhaps of a [`Locator`].
 pub trait WireAddress:
     EncodeAddress + Eq + Hash + Ord + Send + Sync + fmt::Debug + fmt::Display + 'static
 {
@@ -31,6 +33,18 @@ pub trait WireAddress:
 
     /// The sockets to encode: at least one and at most [`MAX_SOCKETS`](Self::MAX_SOCKETS).
     fn sockets(&self) -> &[SocketAddr];
+
+    /// The locator by which the node is dialled. Default `None`: the sockets are dialled.
+    fn locator(&self) -> Option<&Locator> {
+        None
+    }
+
+    /// Adds or replaces the locator. The default returns the address unchanged.
+    #[must_use]
+    fn with_locator(self, locator: Locator) -> Self {
+        let _ = locator;
+        self
+    }
 }
 
 /// A single socket address, sufficient for many transports.
@@ -115,6 +129,19 @@ pub trait Transport: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Answer, Self::Error>> + Send {
         let _ = progress;
         self.request(to, frame)
+    }
+
+    /// Connects to a peer without sending a request, so that [`confirmed_address`](Self::confirmed_address)
+    /// knows its host. Only contacts with a [`Locator`] need that, and the default does nothing.
+    ///
+    /// # Errors
+    /// As for [`request`](Self::request).
+    fn establish(
+        &self,
+        to: &Contact<Self::Address>,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        let _ = to;
+        async { Ok(()) }
     }
 
     /// The verified address of a peer that has just answered, if it differs from the requested one.

@@ -174,6 +174,7 @@ struct Shared {
     holder: Holder,
     page: Dashboard,
     latencies: Latencies,
+    node_metrics: crate::metrics::Metrics,
     /// Held while the node leaves, so that a second request waits.
     leave_turn: Mutex<()>,
     leaving: watch::Sender<Leaving>,
@@ -198,7 +199,8 @@ impl Api {
             queues: Queues::default(),
             tunnels: Tunnels::default(),
             page: Dashboard::default(),
-            latencies: Latencies::new(&node),
+            latencies: Latencies::default(),
+            node_metrics: crate::metrics::Metrics::new(&node),
             leave_turn: Mutex::default(),
             leaving: watch::Sender::default(),
             has_left: watch::Sender::default(),

@@ -53,7 +53,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::FutureExt as _;
 
 use self::arguments::NodeArgs;
-pub use self::daemon::Daemon;
+pub use self::daemon::{Daemon, NoSettings};
 use self::failure::Failure;
 use self::log::Log;
 use self::output::{CommandResult, GlobalFlags, Output};

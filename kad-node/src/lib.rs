@@ -75,7 +75,8 @@
 //! - `port-mapping`: port forwarding through PCP, NAT-PMP or UPnP.
 //! - `mainline`: peer discovery through BitTorrent's Mainline DHT, if you turn it on at run time.
 //! - `apps`: `Apps`, `AppNode`, and the `files`, `members` and `services` modules.
-//! - `api`: the HTTP API, the gateway and metrics. Implies `apps`, and requires Unix.
+//! - `metrics`: the `metrics` module, for Prometheus.
+//! - `api`: the HTTP API and the gateway. Implies `apps` and `metrics`, and requires Unix.
 //! - `cli`: the binary, and `cli::Daemon` for building a custom daemon. Implies `api` and
 //!   `mainline`.
 //!

@@ -1,5 +1,6 @@
 //! Tests of the library through its public interface.
 
+mod adapters;
 mod addresses;
 mod admission;
 mod adoption;
@@ -45,6 +46,7 @@ mod restores;
 mod roster;
 mod round_trips;
 mod secret;
+mod settings;
 mod signed;
 mod simulation;
 mod spans;

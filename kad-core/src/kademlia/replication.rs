@@ -26,7 +26,7 @@ use crate::routing::density::NetworkSize;
 use crate::routing::holders;
 use crate::slab::Handle;
 use crate::task::{NextRepublish, record_query};
-use crate::{Address, Duration, Event, Key, Read, Record, StoreOp, UnixTime};
+use crate::{Address, Duration, Event, Key, Kind, Read, Record, StoreOp, UnixTime};
 
 /// Expired records removed at a time; if there are more, the next batch follows immediately.
 const EXPIRE_BATCH: usize = 256;
@@ -272,7 +272,9 @@ impl<A: Address> Kademlia<A> {
         };
         let ended_by = earliest.unwrap_or_default() - wait;
         let is_released = |record: &&Record| {
-            is_confirmed && record.end() == UnixTime::NEVER || record.valid_until() <= ended_by
+            let may_be_kept = matches!(record.kind(), Kind::Signed | Kind::Application(_));
+            is_confirmed && record.end() == UnixTime::NEVER
+                || may_be_kept && record.valid_until() <= ended_by
         };
         let released = Vec::from_iter(records.filter(is_released).map(Record::slot));
 

@@ -142,9 +142,20 @@ impl<A: Address> Kademlia<A> {
         self.out.push(Output::Request { id, to, request });
     }
 
+    /// Whether a peer with an [unknown host](crate::routing::Subnets::UNKNOWN_HOST) counts as unreachable,
+    /// as for a server of an open network. A driver should then fail a request to it without sending it.
+    #[must_use]
+    pub fn needs_hosts(&self) -> bool {
+        self.config.knows_network_kind && self.config.policy().counts_subnets() && !self.client_mode
+    }
+
     /// The transport has proven the address of a peer, which replaces the one that other peers have
     /// named.
     pub(super) fn on_address_verified(&mut self, handle: Handle, address: A) {
+        // The failure counts against the address that the routing table has.
+        if self.needs_hosts() && !self.config.policy().may_serve_at(&address) {
+            return self.on_failure(handle, Failure::Unreachable);
+        }
         let Some(request) = self.requests.get_mut(handle) else {
             return;
         };
@@ -282,6 +293,14 @@ impl<A: Address> Kademlia<A> {
             self.on_kind_of_peer(from, network_kind, is_kind_guessed);
             self.with_cluster(|cluster| cluster.on_observed(observed));
         }
+        // A client may have no direct path at all, so it counts all relayed servers as one subnet. It
+        // passes on no contacts. A PONG may just have changed the policy.
+        let policy = self.config.policy();
+        let is_client = self.client_mode;
+        let may_serve = |peer: &Contact<A>| is_client || policy.may_serve_at(&peer.address);
+        if !may_serve(from) {
+            return Err(RequestEnd::Unreachable);
+        }
         if !request.is_to_client && self.check_network_kind().is_ok() {
             self.add_contact(from, rtt, stores);
         }
@@ -310,7 +329,8 @@ impl<A: Address> Kademlia<A> {
                     .get(contact.id)
                     .filter(|entry| entry.failures > 0);
                 let early_retry = early_retry.filter(|_| self.membership.expects(contact.id));
-                failed.is_none_or(|entry| entry.contact != contact)
+                may_serve(contact)
+                    && failed.is_none_or(|entry| entry.contact != contact)
                     && !self
                         .liveness
                         .is_down(contact, now + early_retry.unwrap_or_default())

@@ -2,6 +2,7 @@
 //! [`NetworkKind::policy`] tells the kinds apart; all other code asks for the rule that it needs.
 
 use super::NetworkKind;
+use crate::contact::{Address, Subnets};
 
 /// The rules of one kind of network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +71,12 @@ impl NetworkPolicy {
     /// Whether the nodes of a subnet count as one.
     pub(crate) const fn counts_subnets(self) -> bool {
         matches!(self.fault_domain, FaultDomain::Subnet)
+    }
+
+    /// Whether a peer at this address may route, vote and hold replicas. Without a host, it has no
+    /// subnet to vote for.
+    pub(crate) fn may_serve_at(self, address: &impl Address) -> bool {
+        !self.counts_subnets() || address.subnets() != Some(Subnets::UNKNOWN_HOST)
     }
 
     /// Whether a listed node counts only while it answers.

@@ -110,6 +110,7 @@ impl<A: Address> PeerCache<A, Liveness> {
     pub(crate) fn mark_alive(&mut self, peer: &Contact<A>, now: Instant) {
         if let Some((failed, Liveness::Down { referrers })) = self.of(peer.id, now)
             && !referrers.is_empty()
+            && failed.subnets() != peer.address.subnets()
             && !failed.all_subnets().contains(&peer.address.subnets())
         {
             return;

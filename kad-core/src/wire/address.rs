@@ -2,10 +2,10 @@
 //! the public network:
 //!
 //! ```text
-//! sockets  count  (0 ipv4:4 port | 1 ipv6:16 port | kind length bytes…) …
+//! sockets  count  (0 ipv4:4 port | 1 ipv6:16 port | 2 length locator… | kind length bytes…) …
 //! ```
 //!
-//! Kinds from 2 on are for later releases. They have a length, so that this release can skip them.
+//! Kinds from 3 on are for later releases. They have a length, so that this release can skip them.
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -14,7 +14,10 @@ use super::{DecodeError, EncodeError};
 use crate::Address;
 
 /// Most bytes of one encoded address.
-pub const MAX_ADDRESS_BYTES: usize = 128;
+pub const MAX_ADDRESS_BYTES: usize = 256;
+
+/// Most bytes of a locator: what three IPv6 sockets leave of an address.
+pub const MAX_LOCATOR_BYTES: usize = 192;
 
 /// Most sockets of one address: two of each IP family.
 pub const MAX_SOCKETS: usize = 4;
@@ -24,6 +27,7 @@ pub const MIN_SOCKET_BYTES: usize = 2;
 
 const IPV4: u32 = 0;
 const IPV6: u32 = 1;
+const LOCATOR: u32 = 2;
 
 /// First port above the system ports (RFC 6335), which [`Scope::Global`] excludes.
 pub const FIRST_USER_PORT: u16 = 1024;
@@ -136,12 +140,27 @@ pub fn read_socket(body: &mut BodyReader<'_>) -> Result<SocketAddr, DecodeError>
 /// # Errors
 /// If the bytes are not a socket.
 pub fn read_known_socket(body: &mut BodyReader<'_>) -> Result<Option<SocketAddr>, DecodeError> {
+    match read_entry(body)? {
+        Entry::Socket(socket) => Ok(Some(socket)),
+        Entry::Locator(_) | Entry::Unknown => Ok(None),
+    }
+}
+
+/// An element of the list that an address consists of.
+enum Entry<'a> {
+    Socket(SocketAddr),
+    Locator(&'a [u8]),
+    Unknown,
+}
+
+fn read_entry<'a>(body: &mut BodyReader<'a>) -> Result<Entry<'a>, DecodeError> {
     let ip = match body.value()? {
         IPV4 => IpAddr::from(body.value::<[u8; 4]>()?),
         IPV6 => IpAddr::from(body.value::<[u8; 16]>()?).to_canonical(),
-        _ => return body.bytes().map(|_| None),
+        LOCATOR => return body.bytes().map(Entry::Locator),
+        _ => return body.bytes().map(|_| Entry::Unknown),
     };
-    Ok(Some(SocketAddr::new(ip, body.value()?)))
+    Ok(Entry::Socket(SocketAddr::new(ip, body.value()?)))
 }
 
 /// Writes an address that consists of IP sockets.
@@ -153,6 +172,28 @@ pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<()
     body.list("sockets", MAX_SOCKETS, sockets, write)
 }
 
+/// Writes an address that consists of IP sockets and a *locator*: the bytes by which a transport
+/// dials a key.
+///
+/// # Errors
+/// If the sockets and the locator are more than [`MAX_SOCKETS`] elements.
+pub fn write_located(
+    body: &mut BodyWriter,
+    sockets: &[SocketAddr],
+    locator: &[u8],
+) -> Result<(), EncodeError> {
+    if sockets.len() >= MAX_SOCKETS {
+        return Err(EncodeError::TooManyElements("sockets"));
+    }
+
+    body.count(sockets.len() + 1)?;
+    for socket in sockets {
+        write_socket(body, *socket)?;
+    }
+    body.value(&LOCATOR)?;
+    body.bytes(locator)
+}
+
 /// Reads what [`write_sockets`] wrote, without the sockets of unknown kinds or outside of the
 /// scope.
 ///
@@ -162,13 +203,31 @@ pub fn read_sockets(
     body: &mut BodyReader<'_>,
     scope: Scope,
 ) -> Result<impl Iterator<Item = SocketAddr> + use<>, DecodeError> {
+    read_located(body, scope).map(|(sockets, _)| sockets)
+}
+
+/// Like [`read_sockets`], but also returns the first locator of the address, if the reader
+/// [has that setting](BodyReader::with_locators).
+///
+/// # Errors
+/// As for [`read_sockets`].
+pub fn read_located<'a>(
+    body: &mut BodyReader<'a>,
+    scope: Scope,
+) -> Result<(impl Iterator<Item = SocketAddr> + use<>, Option<&'a [u8]>), DecodeError> {
     let count = body.count("sockets", MAX_SOCKETS, MIN_SOCKET_BYTES)?;
     let mut sockets = [None; MAX_SOCKETS];
-    for socket in sockets.iter_mut().take(count) {
-        *socket = read_known_socket(body)?;
+    let mut locator = None;
+    for slot in sockets.iter_mut().take(count) {
+        match read_entry(body)? {
+            Entry::Socket(socket) => *slot = Some(socket),
+            Entry::Locator(bytes) if body.reads_locators => locator = locator.or(Some(bytes)),
+            Entry::Locator(_) | Entry::Unknown => {}
+        }
     }
+
     let is_in_scope = move |&socket: &SocketAddr| scope == Scope::Any || is_global(socket);
-    Ok(sockets.into_iter().flatten().filter(is_in_scope))
+    Ok((sockets.into_iter().flatten().filter(is_in_scope), locator))
 }
 
 /// Writes an address within [`MAX_ADDRESS_BYTES`].

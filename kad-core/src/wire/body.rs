@@ -62,13 +62,27 @@ pub(super) fn open_up_to(
 }
 
 /// Reads a body from start to end.
-pub struct BodyReader<'a>(DecoderImpl<Unread<'a>, Config, ()>);
+pub struct BodyReader<'a> {
+    decoder: DecoderImpl<Unread<'a>, Config, ()>,
+    pub(super) reads_locators: bool,
+}
 
 impl<'a> BodyReader<'a> {
     /// A reader of these bytes.
     #[must_use]
     pub fn new(body: &'a [u8]) -> Self {
-        Self(DecoderImpl::new(Unread(body), CONFIG, ()))
+        Self {
+            decoder: DecoderImpl::new(Unread(body), CONFIG, ()),
+            reads_locators: false,
+        }
+    }
+
+    /// Makes [`read_located`](super::read_located) return locators. They are skipped by default, as a
+    /// node that dials sockets must not pass them on.
+    #[must_use]
+    pub const fn with_locators(mut self) -> Self {
+        self.reads_locators = true;
+        self
     }
 
     /// Reads a byte, an integer, a fixed array, an option of these, or a tuple or struct that has
@@ -77,7 +91,7 @@ impl<'a> BodyReader<'a> {
     /// # Errors
     /// If the bytes are not such a value.
     pub fn value<T: Decode<()>>(&mut self) -> Result<T, DecodeError> {
-        T::decode(&mut self.0).map_err(decode_error)
+        T::decode(&mut self.decoder).map_err(decode_error)
     }
 
     /// Reads a byte string without copying it.
@@ -85,7 +99,7 @@ impl<'a> BodyReader<'a> {
     /// # Errors
     /// If it is longer than the body.
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
-        BorrowDecode::borrow_decode(&mut self.0).map_err(decode_error)
+        BorrowDecode::borrow_decode(&mut self.decoder).map_err(decode_error)
     }
 
     /// Reads the length of a list whose elements have at least `min_size` bytes each.
@@ -162,12 +176,12 @@ impl<'a> BodyReader<'a> {
     /// The unread bytes.
     #[must_use]
     pub fn rest(mut self) -> &'a [u8] {
-        self.0.reader().0
+        self.decoder.reader().0
     }
 
     /// Number of unread bytes.
     pub fn remaining(&mut self) -> usize {
-        self.0.reader().0.len()
+        self.decoder.reader().0.len()
     }
 }
 

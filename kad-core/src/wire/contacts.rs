@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn an_address_is_any_bytes_up_to_the_limit() {
         let onion = |length| Contact::new(NodeId::default(), Onion("a".repeat(length)));
-        let longest = onion(MAX_ADDRESS_BYTES - 1);
+        // The length takes three bytes.
+        let longest = onion(MAX_ADDRESS_BYTES - 3);
         let mut body = BodyWriter::part();
         write_contact(&mut body, &longest).unwrap();
         let bytes = body.into_part();
@@ -119,7 +120,7 @@ mod tests {
             Ok(Some(longest))
         );
         let mut body = BodyWriter::part();
-        let longer = onion(MAX_ADDRESS_BYTES);
+        let longer = onion(MAX_ADDRESS_BYTES - 2);
         assert_eq!(
             write_contact(&mut body, &longer),
             Err(EncodeError::LongAddress)

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use kad_core::protocol::Rejection;
+use kad_core::routing::Subnets;
 use kad_core::{Access, Contact, NodeId};
 
 use super::{AdmissionError, Applicant, Gate};
@@ -22,12 +23,52 @@ pub(crate) struct PeerAddress {
 
 impl PeerAddress {
     pub(super) fn of(contact: &Contact<impl WireAddress>) -> Self {
+        let is_relayed = contact.address.subnets() == Some(Subnets::UNKNOWN_HOST);
         let unspecified = ([0; 4], 0).into();
-        let first = contact.address.sockets().first();
+        let first = contact.address.sockets().first().filter(|_| !is_relayed);
         Self {
             id: contact.id,
             address: first.copied().unwrap_or(unspecified),
-            is_relayed: false,
+            is_relayed,
+        }
+    }
+}
+
+/// Its metadata is empty.
+impl From<PeerAddress> for Applicant {
+    fn from(peer: PeerAddress) -> Self {
+        Self {
+            id: peer.id,
+            address: peer.address,
+            is_relayed: peer.is_relayed,
+            locator: None,
+            metadata: Bytes::new(),
+        }
+    }
+}
+
+impl Applicant {
+    /// A peer whose metadata is not known yet.
+    pub(super) fn of(contact: &Contact<impl WireAddress>) -> Self {
+        Self {
+            locator: contact.address.locator().cloned(),
+            ..PeerAddress::of(contact).into()
+        }
+    }
+
+    pub(super) fn contact<A: WireAddress + From<SocketAddr>>(&self) -> Contact<A> {
+        let address = A::from(self.address);
+        match self.locator.clone() {
+            Some(locator) => Contact::new(self.id, address.with_locator(locator)),
+            None => Contact::new(self.id, address),
+        }
+    }
+
+    const fn peer_address(&self) -> PeerAddress {
+        PeerAddress {
+            id: self.id,
+            address: self.address,
+            is_relayed: self.is_relayed,
         }
     }
 }
@@ -36,11 +77,6 @@ impl Gate {
     /// Whether this node has to complete the exchange before it sends other requests.
     pub(crate) fn introduces_first(&self) -> bool {
         self.needs_introduction() || self.0.config.proof.is_some()
-    }
-
-    /// Whether this node has metadata, and has not met this peer.
-    pub(super) fn wants_metadata_of(&self, peer: NodeId) -> bool {
-        self.0.config.metadata.is_some() && !self.knows(peer)
     }
 
     /// Whether the peer has introduced itself, and is admitted.
@@ -55,9 +91,9 @@ impl Gate {
         if access == Access::Refused || !self.has_rule() || self.is_in_transport() {
             return Some(access);
         }
-        let host = PeerAddress::of(from).address.ip();
+        let sender = PeerAddress::of(from);
         let judged_at = self.0.state.lock().peers.get(from.id)?.applicant.address;
-        (judged_at.ip() == host).then_some(access)
+        (sender.is_relayed || judged_at.ip() == sender.address.ip()).then_some(access)
     }
 
     /// The first request of a caller.
@@ -73,9 +109,10 @@ impl Gate {
     /// first one was a proof.
     pub(crate) async fn on_introduction(
         &self,
-        peer: PeerAddress,
+        peer: Applicant,
         answer: &Bytes,
     ) -> Result<Option<Bytes>, AdmissionError> {
+        let id = peer.id;
         self.check_answer(answer)?;
         let (metadata, tags) = match Introduction::decode_tagged(answer) {
             Ok(Tagged {
@@ -90,7 +127,7 @@ impl Gate {
 
         let second = || {
             let request = Introduce::Metadata(self.own_metadata());
-            encoded(request.encode_with(&self.tags_for(peer.id)))
+            encoded(request.encode_with(&self.tags_for(id)))
         };
         Ok(self.0.config.proof.is_some().then(second))
     }
@@ -98,17 +135,18 @@ impl Gate {
     /// Judges a caller by its request, and returns the answer with the metadata of this node.
     pub(crate) async fn on_introduce(
         &self,
-        peer: PeerAddress,
+        peer: Applicant,
         request: Tagged<Introduce>,
     ) -> Result<Bytes, AdmissionError> {
+        let id = peer.id;
         let Tagged { message, tags } = request;
         match message {
             Introduce::Metadata(metadata) => self.judge(peer, metadata, tags).await?,
-            Introduce::Proof(proof) => self.judge_proof(peer, proof, &tags).await?,
+            Introduce::Proof(proof) => self.judge_proof(peer.peer_address(), proof, &tags).await?,
         }
 
         let answer = Introduction::Metadata(self.own_metadata());
-        Ok(encoded(answer.encode_with(&self.tags_for(peer.id))))
+        Ok(encoded(answer.encode_with(&self.tags_for(id))))
     }
 
     /// The answer to a peer that is not admitted.
@@ -158,19 +196,20 @@ impl Gate {
         }
     }
 
-    fn own_metadata(&self) -> Bytes {
-        self.0.config.metadata.clone().unwrap_or_default()
-    }
-
     async fn judge(
         &self,
-        peer: PeerAddress,
+        applicant: Applicant,
         metadata: Bytes,
         tags: Bytes,
     ) -> Result<(), AdmissionError> {
+        let peer = applicant.peer_address();
         self.check_bans(peer)?;
         self.check_tags(peer, &tags)?;
-        self.apply_rule(peer, metadata).await?;
+        self.apply_rule(Applicant {
+            metadata,
+            ..applicant
+        })
+        .await?;
 
         if let Some(known) = self.0.state.lock().peers.get(peer.id) {
             known.tags = tags.clone();
@@ -179,13 +218,7 @@ impl Gate {
         self.check_tags(peer, &tags)
     }
 
-    async fn apply_rule(&self, peer: PeerAddress, metadata: Bytes) -> Result<(), AdmissionError> {
-        let applicant = Applicant {
-            id: peer.id,
-            address: peer.address,
-            is_relayed: peer.is_relayed,
-            metadata,
-        };
+    async fn apply_rule(&self, applicant: Applicant) -> Result<(), AdmissionError> {
         if self.has_verdict_on(&applicant) {
             return Ok(());
         }

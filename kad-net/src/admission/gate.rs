@@ -1,6 +1,6 @@
 //! The verdicts and the bans of one node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -129,8 +129,12 @@ pub(super) struct Inner {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) peers: KnownPeers,
+    /// What this node presents.
+    pub(super) metadata: Option<Bytes>,
     pub(super) secret: Option<Secret>,
     pub(super) public_peers: PublicPeers,
+    /// The peers that were called under [`PublicPeers::OnlyCalled`], on a transport without its own gate.
+    pub(super) called: BTreeSet<NodeId>,
     /// The latest refusal for the secret or for an address, and its time.
     pub(super) refusal: Option<(AdmissionError, tokio::time::Instant)>,
     timed: Bans,
@@ -144,7 +148,7 @@ impl Gate {
     ///
     /// # Errors
     /// If the metadata or the proof is too long.
-    pub fn new(local: NodeId, config: GateConfig) -> Result<Self, InvalidGateConfig> {
+    pub fn new(local: NodeId, mut config: GateConfig) -> Result<Self, InvalidGateConfig> {
         let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         if length(&config.metadata) > MAX_METADATA {
             return Err(InvalidGateConfig::Metadata(length(&config.metadata)));
@@ -152,11 +156,16 @@ impl Gate {
         if length(&config.proof) > MAX_PROOF {
             return Err(InvalidGateConfig::Proof(length(&config.proof)));
         }
+
+        let state = State {
+            metadata: config.metadata.take(),
+            ..State::default()
+        };
         Ok(Self(Arc::new(Inner {
             local,
             config,
             started: tokio::time::Instant::now(),
-            state: Mutex::default(),
+            state: Mutex::new(state),
             restricted: watch::Sender::default(),
             judged: Notify::new(),
             judging: RwLock::default(),
@@ -207,10 +216,10 @@ impl Gate {
     /// The metadata that a peer has presented last; `None` unless the peer is known and admitted.
     #[must_use]
     pub fn metadata(&self, id: NodeId) -> Option<Bytes> {
-        if id == self.0.local {
-            return self.0.config.metadata.clone();
-        }
         let mut state = self.0.state.lock();
+        if id == self.0.local {
+            return state.metadata.clone();
+        }
         let peer = state.peers.get(id)?;
         (peer.access != Access::Refused).then(|| peer.applicant.metadata.clone())
     }

@@ -21,10 +21,10 @@ use tracing::Instrument as _;
 
 use super::exchange::PeerAddress;
 use super::gate::MAX_RECHECKS;
-use super::{AdmissionError, Applicant, Gate, Secret};
+use super::{AdmissionError, Applicant, Gate, InvalidGateConfig, Secret};
 use crate::semaphore::FairSemaphore;
 use crate::wire::admission::Introduce;
-use crate::{Answer, Inbound, Reply as _, Transport, TransportError, TransportStats};
+use crate::{Answer, Inbound, Reply as _, Transport, TransportError, TransportStats, WireAddress};
 
 /// Introductions and refusals that are answered concurrently, shared fairly between subnets.
 /// Full: the request is refused as busy.
@@ -33,8 +33,11 @@ const MAX_ANSWERS: usize = 256;
 /// How long an answer waits for the metadata that was requested at the same time.
 const METADATA_DELAY: Duration = Duration::from_millis(500);
 
-/// How long a peer may take to prove a new secret.
-const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a peer may take to prove a new secret, or to judge new metadata.
+const REINTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Peers outside of the routing table that get new metadata concurrently.
+const MAX_OTHER_INTRODUCTIONS: usize = 32;
 
 /// An exchange that concurrent requests share; set once it has succeeded.
 type Exchange = OnceCell<()>;
@@ -118,16 +121,8 @@ impl<T: Transport> Gated<T> {
         T::Address: From<SocketAddr>,
     {
         self.gate.require_secret(secret);
-        let ask = |peer: Applicant| async move {
-            let contact = Contact {
-                id: peer.id,
-                address: peer.address.into(),
-            };
-            // The tags that the gate has afterwards are the result.
-            let _ = timeout(PROOF_TIMEOUT, self.introduce(&contact)).await;
-        };
-        let peers = stream::iter(self.gate.outdated_peers());
-        peers.for_each_concurrent(MAX_RECHECKS, ask).await;
+        self.introduce_again(self.gate.outdated_peers(), MAX_RECHECKS)
+            .await;
 
         let refused = self.gate.outdated_peers();
         let count = refused.len();
@@ -135,6 +130,76 @@ impl<T: Transport> Gated<T> {
             self.gate.record(peer, Access::Refused);
         }
         count
+    }
+
+    /// Replaces the [metadata](super::GateConfig::metadata) of this node, and presents it to the known
+    /// peers. A peer that does not answer within 5 s sees it with the next request.
+    ///
+    /// # Errors
+    /// If the metadata is too long. Nothing has changed.
+    pub async fn set_metadata(&self, metadata: Bytes) -> Result<(), InvalidGateConfig>
+    where
+        T::Address: From<SocketAddr>,
+    {
+        // Any stranger may be among the other peers, and its dial may hang.
+        let (in_use, others) = self.gate.replace_metadata(metadata)?;
+        let others = timeout(
+            REINTRODUCTION_TIMEOUT,
+            self.introduce_again(others, MAX_OTHER_INTRODUCTIONS),
+        );
+        let _ = tokio::join!(self.introduce_again(in_use, MAX_RECHECKS), others);
+        Ok(())
+    }
+
+    /// Repeats the exchange with these peers. The gate has the results.
+    async fn introduce_again(&self, peers: Vec<Applicant>, concurrency: usize)
+    where
+        T::Address: From<SocketAddr>,
+    {
+        let introduce = |peer: Applicant| async move {
+            let _ = timeout(REINTRODUCTION_TIMEOUT, self.introduce(&peer.contact())).await;
+        };
+        stream::iter(peers)
+            .for_each_concurrent(concurrency, introduce)
+            .await;
+    }
+
+    /// A contact with the address that the transport has proven, if it knows a better address.
+    fn confirmed(&self, to: &Contact<T::Address>) -> Contact<T::Address> {
+        let confirmed = self.transport.confirmed_address(to);
+        Contact::new(to.id, confirmed.unwrap_or_else(|| to.address.clone()))
+    }
+
+    /// Whether a direct path leads to a peer. It connects to a peer with a locator, to find that out.
+    ///
+    /// # Errors
+    /// If the peer cannot be reached.
+    pub async fn has_host(&self, to: &Contact<T::Address>) -> Result<bool, GatedError<T::Error>> {
+        let has_host = || !PeerAddress::of(&self.confirmed(to)).is_relayed;
+        if to.address.locator().is_none() || has_host() {
+            return Ok(true);
+        }
+        self.transport
+            .establish(to)
+            .await
+            .map_err(GatedError::Transport)?;
+        Ok(has_host())
+    }
+
+    /// Fails if the host of a peer is refused. A locator says nothing about the host that a dial reaches.
+    fn check_located(&self, to: &Contact<T::Address>) -> Result<(), AdmissionError> {
+        if to.address.locator().is_none() {
+            return Ok(());
+        }
+        self.gate.check_bans(PeerAddress::of(&self.confirmed(to)))
+    }
+
+    /// Fails if a peer must not call this node from its host.
+    fn check_sender(&self, from: &Contact<T::Address>) -> Result<(), AdmissionError> {
+        if self.gate.is_in_transport() {
+            return Ok(());
+        }
+        self.gate.check_sender(PeerAddress::of(from))
     }
 
     /// Whether the exchange with a peer has to come before the next request.
@@ -153,13 +218,15 @@ impl<T: Transport> Gated<T> {
             shared
         };
         let exchange = || async {
+            let metadata = self.gate.own_metadata();
             let answer = self
                 .send(to, self.gate.first_request(to.id), &|_| ())
                 .await?;
-            let peer = PeerAddress::of(to);
+            let peer = Applicant::of(&self.confirmed(to));
             if let Some(second) = self.gate.on_introduction(peer, &answer.frame).await? {
                 self.send(to, second, &|_| ()).await?;
             }
+            self.gate.on_presented(to.id, &metadata);
             Ok(())
         };
         shared.get_or_try_init(exchange).await.copied()
@@ -202,9 +269,17 @@ impl<T: Transport> Gated<T> {
         frame: Bytes,
         progress: Progress<'_>,
     ) -> Result<Answer, GatedError<T::Error>> {
+        if to.address.locator().is_some() {
+            self.gate.on_calling(to.id);
+            Box::pin(self.has_host(to)).await?;
+            self.check_located(to)?;
+        }
+
         let answer = self.transport.request_with_progress(to, frame, progress);
         let answer = answer.await.map_err(GatedError::Transport)?;
         self.gate.check_answer(&answer.frame)?;
+        // A second dial may have found another path.
+        self.check_located(to)?;
         Ok(answer)
     }
 
@@ -224,7 +299,9 @@ impl<T: Transport> Gated<T> {
         let Some(permit) = self.permits.take(Source::of(&from)) else {
             return;
         };
-        let request = Introduce::decode_tagged(&frame);
+        let request = self
+            .check_sender(&from)
+            .map(|()| Introduce::decode_tagged(&frame));
         let gate = self.gate.clone();
         let mut answers = self.answers.lock();
         // The panic hook has logged the message of a panic.
@@ -232,13 +309,14 @@ impl<T: Transport> Gated<T> {
         let answering = async move {
             let _permit = permit;
             let result = match request {
-                Ok(request) => gate.on_introduce(PeerAddress::of(&from), request).await,
+                Ok(Ok(request)) => gate.on_introduce(Applicant::of(&from), request).await,
                 // The peer introduces itself, and repeats the request.
-                Err(_) if gate.access_of_sender(&from).is_none() => {
+                Ok(Err(_)) if gate.access_of_sender(&from).is_none() => {
                     let refusal = gate.refusal_for(from.id, AdmissionError::Excluded);
                     return reply.send(refusal).await;
                 }
-                Err(_) => Err(AdmissionError::Malformed),
+                Ok(Err(_)) => Err(AdmissionError::Malformed),
+                Err(cause) => Err(cause),
             };
             if let Err(error) = &result {
                 tracing::debug!(peer = ?from.id, address = ?from.address, reason = %error, "this node has refused a peer");
@@ -281,7 +359,12 @@ impl<T: Transport> Transport for Gated<T> {
         if self.gate.is_banned(&contact) {
             return Err(self.gate.ban_error().into());
         }
-        if contact.id != self.local().id && self.must_introduce_to(contact.id) {
+        if contact.id == self.local().id {
+            return Ok(contact);
+        }
+
+        self.check_located(&contact)?;
+        if self.must_introduce_to(contact.id) {
             self.introduce(&contact).await?;
         }
         Ok(contact)
@@ -307,7 +390,7 @@ impl<T: Transport> Transport for Gated<T> {
         if self.gate.knows(to.id) {
             self.gate.check_request(to.id, &frame)?;
         }
-        let result = if !self.gate.introduces_first() && self.gate.wants_metadata_of(to.id) {
+        let result = if self.gate.owes_metadata_to(to.id) {
             Box::pin(self.send_while_introducing(to, frame.clone(), progress)).await
         } else {
             self.send(to, frame.clone(), progress).await
@@ -318,6 +401,13 @@ impl<T: Transport> Transport for Gated<T> {
             }
             result => result,
         }
+    }
+
+    async fn establish(&self, to: &Contact<T::Address>) -> Result<(), Self::Error> {
+        self.transport
+            .establish(to)
+            .await
+            .map_err(GatedError::Transport)
     }
 
     fn confirmed_address(&self, to: &Contact<T::Address>) -> Option<T::Address> {
@@ -335,7 +425,8 @@ impl<T: Transport> Transport for Gated<T> {
     async fn accept(&self) -> Option<Inbound<T::Address, T::Reply>> {
         loop {
             let inbound = self.transport.accept().await?;
-            let is_admitted = self.gate.access_of_sender(&inbound.from) >= Some(Access::Client);
+            let is_admitted = self.gate.access_of_sender(&inbound.from) >= Some(Access::Client)
+                && self.check_sender(&inbound.from).is_ok();
             if is_admitted && !Introduce::is_kind_of(&inbound.frame) {
                 return Some(inbound);
             }

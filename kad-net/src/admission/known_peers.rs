@@ -22,6 +22,8 @@ pub(super) struct KnownPeer {
     pub(super) access: Access,
     /// The tags with which it has proven the secret.
     pub(super) tags: Bytes,
+    /// Whether it has yet to see the present metadata of this node.
+    pub(super) lacks_metadata: bool,
     pub(super) guard: PeerGuard,
     /// The logical clock at the last use.
     last_used: u64,
@@ -54,6 +56,10 @@ impl KnownPeers {
         self.peers.values()
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut KnownPeer> {
+        self.peers.values_mut()
+    }
+
     /// Records a verdict, and returns the previous one. An unknown peer that is refused takes no
     /// space.
     pub(super) fn insert(&mut self, applicant: Applicant, access: Access) -> Option<Access> {
@@ -72,6 +78,7 @@ impl KnownPeers {
             applicant,
             access,
             tags: Bytes::new(),
+            lacks_metadata: false,
             guard: PeerGuard::default(),
             last_used: self.clock,
         };
@@ -104,6 +111,7 @@ mod tests {
             id: NodeId::from_limbs([number as u64, 0, 0, 0]),
             address: ([192, 0, 2, 1], 4000).into(),
             is_relayed: false,
+            locator: None,
             metadata: "any".into(),
         }
     }

@@ -11,6 +11,8 @@ use futures::future::BoxFuture;
 use kad_core::{Access, NodeId};
 use tokio::time::timeout;
 
+use crate::Locator;
+
 /// The time that a [`PeerRule`] has for one decision: 2 s, so that both ends decide within the
 /// timeout of a handshake.
 pub const RULE_DEADLINE: Duration = Duration::from_secs(2);
@@ -24,8 +26,10 @@ pub struct Applicant {
     /// The address at which the peer has introduced itself.
     pub address: SocketAddr,
     /// Whether the peer is reached through a relay. The address is then the host that the relay
-    /// reports, with port 0.
+    /// reports, with port 0. On an adapter, it is `0.0.0.0:0`.
     pub is_relayed: bool,
+    /// On an adapter, the locator with the proven name of the peer.
+    pub locator: Option<Locator>,
     /// What the peer presents; empty if it has no metadata. Any peer can copy these bytes, so a
     /// proof in them has to name the id.
     pub metadata: Bytes,

@@ -15,7 +15,10 @@ use super::{AdmissionError, Applicant, Gate, Secret};
 /// How long [`Gate::recent_refusal`] reports a refusal. Peers retry more often.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(120);
 
-/// What a gate without a secret and without a rule does with peers at public addresses.
+/// The called peers that a gate remembers. A node calls only its bootstrap nodes until it knows its network.
+const MAX_CALLED: usize = 1024;
+
+/// What a gate without a secret and without a rule does with peers at public or unknown addresses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PublicPeers {
     /// They are admitted.
@@ -43,7 +46,10 @@ impl Gate {
 
     /// Sets what a gate without a secret and without a rule does with peers at public addresses.
     pub fn set_public_peers(&self, policy: PublicPeers) {
-        self.0.state.lock().public_peers = policy;
+        let mut state = self.0.state.lock();
+        state.public_peers = policy;
+        state.called.clear();
+        drop(state);
         self.0.restricted.send_replace(());
     }
 
@@ -85,8 +91,28 @@ impl Gate {
         self.check_public(host, PublicPeers::OnlyCalled)
     }
 
+    pub(super) fn on_calling(&self, peer: NodeId) {
+        let mut state = self.0.state.lock();
+        if state.public_peers == PublicPeers::OnlyCalled && state.called.len() < MAX_CALLED {
+            state.called.insert(peer);
+        }
+    }
+
+    /// Fails if the request of a peer must not be served. A peer that was not called may be admitted later.
+    pub(super) fn check_sender(&self, peer: PeerAddress) -> Result<(), AdmissionError> {
+        let host = peer.address.ip();
+        self.check_host(host)?;
+        if self.check_public(host, PublicPeers::OnlyCalled).is_err()
+            && !self.0.state.lock().called.contains(&peer.id)
+        {
+            return Err(AdmissionError::Undecided);
+        }
+        Ok(())
+    }
+
+    /// A peer whose host is unknown may be anywhere.
     fn check_public(&self, host: IpAddr, refusing: PublicPeers) -> Result<(), AdmissionError> {
-        if Scope::Global.admits_host(host)
+        if (host.is_unspecified() || Scope::Global.admits_host(host))
             && !self.needs_introduction()
             && self.0.state.lock().public_peers >= refusing
         {

@@ -104,6 +104,8 @@ pub enum Event {
     },
     /// The node has found no peer, so it is the first of its network.
     FirstNode,
+    /// The application has changed how the mode is chosen.
+    ModePolicy(ModePolicy),
     /// A path is unresponsive, perhaps because the address of this node has changed: relays need a
     /// refresh.
     PathSuspected,
@@ -289,6 +291,10 @@ impl Agent {
                     .on_inbound_connection(now, from.ip(), is_unsolicited);
             }
             Event::FirstNode => self.reachability.assume_reachable(),
+            Event::ModePolicy(policy) => {
+                self.config.reachability.mode = policy;
+                self.reachability.set_policy(policy);
+            }
             Event::PathSuspected => self.refresh_now(now),
             Event::ClientGone { .. } => {}
             Event::Timeout => self.on_timeout(now, out),

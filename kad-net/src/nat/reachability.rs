@@ -121,20 +121,29 @@ impl Reachability {
     /// Derives the mode from the results so far, and returns it if it has changed. Due after each
     /// input.
     pub(super) fn update_mode(&mut self, now: Instant) -> Option<Mode> {
-        if self.config.mode != ModePolicy::Auto || self.needs_no_proof() {
-            return None;
-        }
-        let since = self.reachable_since();
+        let mode = match self.config.mode {
+            ModePolicy::Client => Mode::Client,
+            ModePolicy::Server => Mode::Server,
+            ModePolicy::Auto if self.needs_no_proof() => Mode::Server,
+            ModePolicy::Auto => self.detect_mode(now),
+        };
+        (std::mem::replace(&mut self.mode, mode) != mode).then_some(mode)
+    }
+
+    fn detect_mode(&mut self, now: Instant) -> Mode {
         // The assumption holds until there is a result.
         self.assumed_reachable &= !self.is_decided();
-        let mode = match since {
+        match self.reachable_since() {
             _ if self.assumed_reachable => Mode::Server,
             Some(since) if now.since(since) >= self.config.server_delay => Mode::Server,
             // A server stays one while any address is reachable.
             Some(_) => self.mode,
             None => Mode::Client,
-        };
-        (std::mem::replace(&mut self.mode, mode) != mode).then_some(mode)
+        }
+    }
+
+    pub(super) const fn set_policy(&mut self, policy: ModePolicy) {
+        self.config.mode = policy;
     }
 
     /// Addresses proven to accept unsolicited packets.

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, watch};
 pub use self::report::NetworkReport;
 
 use crate::nat::agent::LocalNetwork;
-use crate::nat::reachability::Mode;
+use crate::nat::reachability::{Mode, ModePolicy};
 use crate::wire::Scope;
 
 /// Interface addresses and port mappings that are accepted; further ones are ignored.
@@ -41,6 +41,8 @@ pub struct ReachabilityHandle {
     needs_servers: AtomicBool,
     /// Set by `assume_reachable`, until the service has seen it.
     is_first_node: AtomicBool,
+    /// Set by `set_mode`, until the service has seen it.
+    new_policy: Mutex<Option<ModePolicy>>,
 }
 
 impl ReachabilityHandle {
@@ -51,6 +53,7 @@ impl ReachabilityHandle {
             wakeup: Notify::new(),
             needs_servers: AtomicBool::new(false),
             is_first_node: AtomicBool::new(false),
+            new_policy: Mutex::default(),
         }
     }
 
@@ -83,6 +86,12 @@ impl ReachabilityHandle {
     /// mode.
     pub fn assume_reachable(&self) {
         self.is_first_node.store(true, Ordering::Relaxed);
+        self.wakeup.notify_one();
+    }
+
+    /// Changes how the mode is chosen. Relaying and reservations follow the mode.
+    pub fn set_mode(&self, policy: ModePolicy) {
+        *self.new_policy.lock() = Some(policy);
         self.wakeup.notify_one();
     }
 

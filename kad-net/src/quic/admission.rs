@@ -77,7 +77,7 @@ async fn call(
                 }
                 _ => AdmissionError::Malformed.into(),
             })?;
-        Ok::<_, QuicError>(gate.on_introduction(peer, &answer.into()).await?)
+        Ok::<_, QuicError>(gate.on_introduction(peer.into(), &answer.into()).await?)
     };
     if !waits {
         state.tasks.spawn(async move { drop(judging.await) });
@@ -124,7 +124,7 @@ async fn answer(
         if is_proof && !is_first {
             break;
         }
-        let introduction = gate.on_introduce(peer, request).await?;
+        let introduction = gate.on_introduce(peer.into(), request).await?;
         // A caller does not read the answer to its second request.
         let _ = send.write_chunk(introduction).await;
         let _ = send.finish();

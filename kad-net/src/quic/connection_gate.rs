@@ -88,7 +88,7 @@ impl ConnectionGate {
         recv: &mut RecvStream,
     ) -> Result<(), VarInt> {
         let request = read_introduce(recv).await.ok_or(code::UNKNOWN_STREAM)?;
-        let introduction = self.gate.on_introduce(peer, request).await;
+        let introduction = self.gate.on_introduce(peer.into(), request).await;
         // The peer may not read the answer.
         let _ = send
             .write_chunk(introduction.map_err(|_| code::NOT_ADMITTED)?)

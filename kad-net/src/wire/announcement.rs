@@ -47,7 +47,7 @@ pub fn split_address<A: EncodeAddress>(signed: &Bytes, scope: Scope) -> (Option<
     let Some(rest) = signed.strip_prefix(MARKER) else {
         return (None, signed.clone());
     };
-    let mut body = BodyReader::new(rest);
+    let mut body = BodyReader::new(rest).with_locators();
     match A::decode(&mut body, scope) {
         Ok(address) => (address, signed.slice_ref(body.rest())),
         Err(_) => (None, signed.clone()),

@@ -1,5 +1,6 @@
 //! Configures, assembles and stops a node.
 
+mod adapter;
 mod adoption;
 mod applications;
 mod assemble;
@@ -371,6 +372,7 @@ impl Builder {
     /// [`ModePolicy::Auto`]: the node is a server while nodes that it has never contacted can reach it, or while it has
     /// a public address that no firewall filters. In private networks it is a server until it dials
     /// a public address, and with a transport that does not detect reachability always.
+    /// [`Node::set_mode`] changes the policy of a running node.
     #[must_use]
     pub fn mode(mut self, choice: ModePolicy) -> Self {
         self.mode = choice;

@@ -16,5 +16,6 @@ pub(crate) mod mode;
 pub(crate) mod peer_record;
 #[cfg(feature = "port-mapping")]
 pub(crate) mod port_mapping;
+pub(super) mod presence;
 pub(super) mod saved_bans;
 pub(crate) mod saved_contacts;

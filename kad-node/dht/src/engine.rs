@@ -10,6 +10,7 @@ pub(crate) mod handle;
 pub(crate) mod handlers;
 pub(crate) mod holdings;
 pub(crate) mod join_state;
+pub(crate) mod mode_choice;
 pub(crate) mod pairs;
 pub(super) mod postponed;
 mod refusals;

@@ -43,6 +43,12 @@ pub enum SpawnError {
     /// A daemon with this public address would found a network, and was given no kind for it.
     #[error("this node has the public address {0}, so its new network needs a kind")]
     NoNetworkKind(std::net::IpAddr),
+    /// A node on an adapter has no bootstrap node, and was given no kind for its new network.
+    #[error(
+        "a node without a bootstrap node founds a network, and needs its kind: call \
+         `network_kind` with `Open`, or with `Private` or `Cluster` and a secret"
+    )]
+    FounderWithoutKind,
     /// The store could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -170,6 +176,12 @@ pub enum NodeError {
     /// The node was started without a secret, so it has none to change.
     #[error("this node was started without a secret; restart it with one")]
     NoSecret,
+    /// A member and a standalone node have their own mode and metadata. Nothing has changed.
+    #[error("the mode and the metadata of a member or a standalone node cannot be changed")]
+    Managed,
+    /// The metadata is too long. Nothing has changed.
+    #[error(transparent)]
+    Metadata(#[from] InvalidGateConfig),
     /// The TTL is below 1 s, or below 10 s for a record that is to be republished. No node has
     /// stored the record.
     #[error("the TTL must be at least {} s for this write", .min.as_secs())]

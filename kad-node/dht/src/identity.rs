@@ -1,5 +1,8 @@
 //! The key file: a [secret](crate::unstable::secrets) that only its owner can read.
 
+mod foreign;
+
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -21,12 +24,20 @@ pub enum KeyFileError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Its content is not a key.
+    /// Its content is not a key. The key of another program has to be [imported](import).
     #[error("{path} is not a key file (64 hexadecimal digits were expected); it was left as it \
              is", path = .path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
+    },
+    /// Its content is not a key that can be [imported](import).
+    #[error("{path} cannot be imported: {reason}", path = .path.display())]
+    Foreign {
+        /// The file.
+        path: PathBuf,
+        /// What the file lacks.
+        reason: &'static str,
     },
     /// It is empty.
     #[error(
@@ -106,6 +117,27 @@ pub fn read(path: &Path) -> Result<Keypair, KeyFileError> {
     let text = std::str::from_utf8(&bytes).map_err(|_| malformed())?;
     let secret = secrets::decode(text).ok_or_else(malformed)?;
     Ok(Keypair::from_secret(&secret))
+}
+
+/// Reads the Ed25519 key of another program, so that a node has the same public key. The file has
+/// PKCS #8, as PEM or DER, or libp2p's protobuf encoding, as bytes or base64. It is not changed.
+///
+/// # Errors
+/// [`KeyFileError::Unreadable`] or [`KeyFileError::Foreign`].
+pub fn import(path: &Path) -> Result<Keypair, KeyFileError> {
+    /// Enough for a key with its certificates.
+    const MAX_BYTES: u64 = 64 * 1024;
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_BYTES as usize));
+    let read = fs::File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes));
+    read.map_err(|source| KeyFileError::Unreadable {
+        path: path.to_owned(),
+        source,
+    })?;
+
+    foreign::decode(&bytes).map_err(|reason| KeyFileError::Foreign {
+        path: path.to_owned(),
+        reason,
+    })
 }
 
 /// Writes a new key file with mode 0600, atomically. An existing file is never changed.

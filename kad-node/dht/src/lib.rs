@@ -53,6 +53,7 @@
 //!
 //! - `testing`: the `testing` module, which runs whole nodes in a deterministic simulation.
 //! - `mdns`: peer discovery on the local network.
+//! - `metrics`: the `metrics` module, for Prometheus.
 //! - `port-mapping`: port forwarding through PCP, NAT-PMP or UPnP.
 //! - `mainline`: peer discovery through BitTorrent's Mainline DHT, if you turn it on at run time.
 //!
@@ -69,6 +70,8 @@ mod error;
 mod fair_queue;
 pub mod identity;
 mod memory;
+#[cfg(feature = "metrics")]
+pub mod metrics;
 mod node;
 mod peer;
 mod spans;
@@ -156,7 +159,7 @@ pub mod net {
         PathReport, QuicLimits, Stream, StreamError,
     };
     pub use kad_net::wire::Scope;
-    pub use kad_net::{Answer, Transport, WireAddress};
+    pub use kad_net::{Answer, Locator, Transport, WireAddress};
 
     pub use crate::builder::Mdns;
     pub use crate::node::{ConnectError, Destination};

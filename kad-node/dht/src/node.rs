@@ -26,6 +26,7 @@ mod records;
 mod results;
 mod roster;
 mod set_aside;
+mod settings;
 mod signed;
 mod stale;
 mod survey;
@@ -35,7 +36,7 @@ mod write;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -45,14 +46,15 @@ use kad_core::{
     Command, Config, Contact, Event, Key, Keypair, NetworkId, NetworkKind, NodeId, Parameters,
     Rules, Stats, UnixTime,
 };
+use kad_net::adapter::Adapter;
 use kad_net::admission::Gate;
-use kad_net::nat::reachability::Mode;
+use kad_net::nat::reachability::{Mode, ModePolicy};
 use kad_net::quic::{NodeAddress, QuicTransport};
 use kad_net::wire::{Codec, Scope};
-use kad_net::{BoxFuture, TransportStats};
+use kad_net::{BoxFuture, Transport as _, TransportStats};
 use kad_store::{Reader, StoreError};
 use parking_lot::Mutex;
-use tokio::sync::watch::Receiver;
+use tokio::sync::watch::{Receiver, Sender};
 use tokio::sync::{Semaphore, broadcast};
 
 pub use self::call::CallError;
@@ -131,6 +133,9 @@ pub(super) struct Inner {
     pub(super) bulk_reads: Semaphore,
 
     pub(super) mode: Receiver<Mode>,
+    pub(super) mode_policy: Sender<ModePolicy>,
+    /// Whether the node has become a client with records, of which it may still have the only replicas.
+    pub(super) was_server: Arc<AtomicBool>,
     /// `None` if the transport does not detect how the node can be reached.
     pub(super) reachability: Option<Receiver<Reachability>>,
     /// `None` if the node publishes no peer record.
@@ -156,6 +161,8 @@ pub(super) struct Inner {
     pub(super) is_standalone: bool,
     /// Whether the transport keeps a path to each node of a closed network.
     pub(super) is_linked: bool,
+    /// Whether the node is a member or standalone, and so has a fixed mode and its own metadata.
+    pub(super) is_managed: bool,
     pub(super) applications: Applications,
     pub(super) store_hooks: AllStoreHooks,
     pub(super) environment: Environment,
@@ -174,6 +181,8 @@ pub(super) struct Inner {
     pub(super) transport: Arc<NodeTransport>,
     /// `transport` with its concrete type, if it is QUIC.
     pub(super) quic: Option<Arc<QuicTransport>>,
+    /// `transport` with its concrete type, if it runs in the application's stack.
+    pub(super) adapter: Option<Adapter>,
     /// Connections of applications; only QUIC has them.
     pub(super) connector: Option<PeerConnector>,
 
@@ -273,10 +282,18 @@ impl Node {
     }
 
     /// The id and the listening address of this node. Of a wildcard address such as `0.0.0.0`, only
-    /// the port is useful.
+    /// the port is useful. On an adapter, it is the address at the start; [`contact`](Self::contact) has
+    /// the present address.
     #[must_use]
     pub fn local(&self) -> &Contact<NodeAddress> {
         &self.inner.local
+    }
+
+    /// The id and the present address of this node. On an adapter, the address has the relays that the
+    /// application has found since the start.
+    #[must_use]
+    pub fn contact(&self) -> Contact<NodeAddress> {
+        self.inner.transport.local()
     }
 
     /// The wall clock of this node, by which it sets and checks the expiry of records. It is the

@@ -8,10 +8,11 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures::stream::{self, StreamExt as _};
-use kad_core::{Contact, ErrorChain, NodeId};
+use kad_core::{Address as _, Contact, ErrorChain, NodeId};
 use kad_net::admission::AdmissionError;
 use kad_net::quic::{NodeAddress, QuicError};
-use kad_net::{Transport, TransportError as _, WireAddress as _};
+use kad_net::wire::Scope;
+use kad_net::{LOCATOR_SIGN, Transport, TransportError as _, WireAddress as _};
 use tokio::time::timeout;
 
 use crate::transport::NodeTransport;
@@ -37,9 +38,10 @@ pub(crate) type MdnsAddresses = Box<dyn Fn(&NodeId) -> Vec<SocketAddr> + Send + 
 pub struct Peer {
     /// The expected node id, if known.
     pub id: Option<NodeId>,
-    /// A host name, an IPv4 address, or an IPv6 address without brackets.
+    /// A host name, an IPv4 address, or an IPv6 address without brackets. For a node on an adapter, it
+    /// is the text of a [`NodeAddress`] with a locator.
     pub host: String,
-    /// The UDP port.
+    /// The UDP port; 0 with a locator.
     pub port: u16,
 }
 
@@ -60,6 +62,31 @@ impl Peer {
             return Err(unresolved(io::Error::other("it has no address")));
         }
         Ok(addresses)
+    }
+
+    /// The addresses to dial, each of which may be another node.
+    pub(crate) async fn addresses(&self) -> Result<Vec<NodeAddress>, PeerError> {
+        if self.has_locator() {
+            let address = self.host.parse();
+            return Ok(vec![
+                address.map_err(|_| self.error(PeerErrorKind::NoUsableAddress))?,
+            ]);
+        }
+        Ok(self
+            .resolve()
+            .await?
+            .into_iter()
+            .map(NodeAddress::from)
+            .collect())
+    }
+
+    /// Whether the host is a name, which may stand for other addresses at another time.
+    pub(crate) fn is_name(&self) -> bool {
+        !self.has_locator() && self.host.parse::<IpAddr>().is_err()
+    }
+
+    fn has_locator(&self) -> bool {
+        self.host.contains(LOCATOR_SIGN)
     }
 
     pub(crate) fn error(&self, kind: PeerErrorKind) -> PeerError {
@@ -139,6 +166,10 @@ impl PeerErrorKind {
 impl PeerError {
     /// `HOST:PORT`. The id would fill a line, and does not explain the error.
     pub(super) fn address(&self) -> String {
+        // The error of an adapter names the peer in the terms of its stack.
+        if let Some((sockets, locator)) = self.peer.host.split_once(LOCATOR_SIGN) {
+            return format!("{sockets}{LOCATOR_SIGN}{locator:.16}…");
+        }
         Peer {
             id: None,
             ..self.peer.clone()
@@ -178,12 +209,26 @@ impl From<SocketAddr> for Peer {
     }
 }
 
-/// The id of the contact, and the first socket of its address.
+/// An address with a locator, or else its first socket.
+impl From<&NodeAddress> for Peer {
+    fn from(address: &NodeAddress) -> Self {
+        if address.locator().is_none() {
+            return address.sockets()[0].into();
+        }
+        Self {
+            id: None,
+            host: address.to_string(),
+            port: 0,
+        }
+    }
+}
+
+/// The id of the contact, and its address.
 impl From<&Contact<NodeAddress>> for Peer {
     fn from(contact: &Contact<NodeAddress>) -> Self {
         Self {
             id: Some(contact.id),
-            ..Self::from(contact.address.sockets()[0])
+            ..Self::from(&contact.address)
         }
     }
 }
@@ -206,6 +251,14 @@ impl FromStr for Peer {
                 Err(_) => return Err(invalid("the part before @ must be 64 hexadecimal digits")),
             },
         };
+        if address.contains(LOCATOR_SIGN) {
+            let address = address.parse::<NodeAddress>();
+            let address = address.map_err(|_| invalid("the locator is damaged or incomplete"))?;
+            return Ok(Self {
+                id,
+                ..Self::from(&address)
+            });
+        }
         let (host, port) = address
             .rsplit_once(':')
             .ok_or_else(|| invalid("the port is missing"))?;
@@ -236,7 +289,9 @@ impl fmt::Display for Peer {
         if let Some(id) = self.id {
             write!(f, "{id}@")?;
         }
-        if self.host.contains(':') {
+        if self.has_locator() {
+            f.write_str(&self.host)
+        } else if self.host.contains(':') {
             write!(f, "[{}]:{}", self.host, self.port)
         } else {
             write!(f, "{}:{}", self.host, self.port)
@@ -249,8 +304,8 @@ pub(crate) async fn identify(
     transport: &NodeTransport,
     peer: &Peer,
 ) -> Result<Contact<NodeAddress>, PeerError> {
-    let sockets = peer.resolve().await?;
-    let dials = stream::iter(sockets).map(|socket| identify_socket(transport, peer, socket));
+    let addresses = stream::iter(peer.addresses().await?);
+    let dials = addresses.map(|address| identify_address(transport, peer, address));
     let mut dials = dials.buffer_unordered(MAX_DIALS);
     let mut best_error = peer.error(PeerErrorKind::NoUsableAddress);
     while let Some(result) = dials.next().await {
@@ -266,16 +321,18 @@ pub(crate) async fn identify(
 }
 
 /// Finds the contact at one address of a peer.
-pub(crate) async fn identify_socket(
+pub(crate) async fn identify_address(
     transport: &NodeTransport,
     peer: &Peer,
-    socket: SocketAddr,
+    address: NodeAddress,
 ) -> Result<Contact<NodeAddress>, PeerError> {
-    if matches!(socket.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local()) {
+    let is_link_local = |ip| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    if address.locator().is_none() && address.hosts().any(is_link_local) {
         return Err(peer.error(PeerErrorKind::LinkLocal));
     }
-    let address =
-        NodeAddress::new(&[socket]).ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
+    let address = address.within(Scope::Any);
+    let address = address.ok_or_else(|| peer.error(PeerErrorKind::NoUsableAddress))?;
+
     let contact = match identify_at(transport, &address).await {
         Err(PeerErrorKind::Transport(error))
             if error.downcast_ref() == Some(&QuicError::SelfDial) =>
@@ -316,6 +373,8 @@ mod tests {
             "127.0.0.1:1",
             "[::1]:65535",
             &format!("{id}@host:9"),
+            "~AQNrZXk",
+            &format!("{id}@192.0.2.7:4000,[::1]:4000,~AQNrZXk"),
         ] {
             assert_eq!(text.parse::<Peer>().unwrap().to_string(), text);
         }
@@ -325,6 +384,7 @@ mod tests {
     fn invalid_peers_are_refused_with_a_reason() {
         for (text, reason) in [
             ("host", "port is missing"),
+            ("~AQNr", "locator is damaged"),
             ("host:0", "1 to 65535"),
             ("host:70000", "1 to 65535"),
             ("::1:4000", "brackets"),

@@ -72,6 +72,10 @@ impl Transport for DynTransport {
         self.0.request(to, frame, progress).await
     }
 
+    async fn establish(&self, to: &Contact<NodeAddress>) -> Result<(), DynError> {
+        self.0.establish(to).await
+    }
+
     fn confirmed_address(&self, to: &Contact<NodeAddress>) -> Option<NodeAddress> {
         self.0.confirmed_address(to)
     }
@@ -179,6 +183,9 @@ trait ErasedTransport: Send + Sync {
         progress: Progress<'a>,
     ) -> BoxFuture<'a, Result<Answer, DynError>>;
 
+    fn establish<'a>(&'a self, to: &'a Contact<NodeAddress>)
+    -> BoxFuture<'a, Result<(), DynError>>;
+
     fn confirmed_address(&self, to: &Contact<NodeAddress>) -> Option<NodeAddress>;
 
     fn add_confirmed_addresses(&self, contact: &mut Contact<NodeAddress>);
@@ -222,6 +229,16 @@ impl<T: Transport> ErasedTransport for T {
             let to = restore_contact(to).map_err(DynError::new)?;
             let answer = self.request_with_progress(&to, frame, progress).await;
             answer.map_err(DynError::new)
+        })
+    }
+
+    fn establish<'a>(
+        &'a self,
+        to: &'a Contact<NodeAddress>,
+    ) -> BoxFuture<'a, Result<(), DynError>> {
+        Box::pin(async move {
+            let to = restore_contact(to).map_err(DynError::new)?;
+            Transport::establish(self, &to).await.map_err(DynError::new)
         })
     }
 

@@ -195,11 +195,11 @@ impl From<NodeError> for Problem {
             NodeError::Query(_) | NodeError::Peer(_) => problem(Code::NoAnswer)
                 .with_hint("check this machine's connection, and that other nodes are running"),
             NodeError::Record(RecordError::BadKeyLength) => problem(Code::InvalidRequest),
-            NodeError::Record(RecordError::TooLarge) => problem(Code::TooLarge),
+            NodeError::Record(RecordError::TooLarge) | NodeError::Metadata(_) => problem(Code::TooLarge),
             NodeError::Record(RecordError::BadTtl) => {
                 problem(Code::NetworkLimit).with_hint(TTL_REMEDY)
             }
-            NodeError::TooManyBans(_) | NodeError::NoSecret => problem(Code::Conflict),
+            NodeError::TooManyBans(_) | NodeError::NoSecret | NodeError::Managed => problem(Code::Conflict),
             NodeError::TtlTooShort { .. } => problem(Code::NetworkLimit),
             NodeError::Record(RecordError::BadHorizon) => problem(Code::NetworkLimit)
                 .with_hint("give a --horizon of at most 10y"),

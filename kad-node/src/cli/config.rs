@@ -136,6 +136,8 @@ pub(crate) struct Settings {
     pub(crate) parameters: Parameters,
     limits: LimitsTable,
     intervals: IntervalsTable,
+    /// The table of a custom daemon's start hook. A later table replaces it as a whole.
+    pub(crate) app: Option<toml::Table>,
 }
 
 impl Default for Settings {
@@ -188,6 +190,7 @@ impl Default for Settings {
             parameters: Parameters::default(),
             limits: LimitsTable::default(),
             intervals: IntervalsTable::default(),
+            app: None,
         }
     }
 }

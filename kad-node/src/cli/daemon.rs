@@ -7,6 +7,8 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use serde::de::DeserializeOwned;
 
 use crate::local_store::Backend;
 use crate::peers::PeerRule;
@@ -21,6 +23,13 @@ static CURRENT: OnceLock<Daemon> = OnceLock::new();
 /// The function of [`Daemon::store`].
 pub(super) type OpenBackend =
     dyn Fn(&Path) -> Result<Arc<dyn Backend>, Box<dyn Error + Send + Sync>> + Send + Sync;
+
+/// The application's task, before it has its node.
+pub(super) type StartTask =
+    Box<dyn Fn(Node) -> BoxFuture<'static, Result<(), Box<dyn Error + Send + Sync>>> + Send + Sync>;
+
+/// Checks the table `[app]`, and prepares the application's task.
+pub(super) type StartHook = dyn Fn(toml::Table) -> Result<StartTask, toml::de::Error> + Send + Sync;
 
 /// The `kad-node` CLI, with the record types, rules, handlers and storage backend of an application.
 ///
@@ -46,13 +55,14 @@ pub(super) type OpenBackend =
 ///
 /// Each node that the CLI starts gets the settings: the node of `run`, the temporary node of a
 /// command with `--bootstrap`, and the nodes of `testnet`. Only `run` opens the
-/// [backend](Self::store).
+/// [backend](Self::store), and calls the [start hook](Self::on_start).
 pub struct Daemon {
     name: &'static str,
     version: &'static str,
     builder: Builder,
     has_peer_rule: bool,
     open_backend: Option<Box<OpenBackend>>,
+    start_hook: Option<Box<StartHook>>,
 }
 
 impl Daemon {
@@ -70,6 +80,7 @@ impl Daemon {
             builder: Node::builder(),
             has_peer_rule: false,
             open_backend: None,
+            start_hook: None,
         }
     }
 
@@ -170,6 +181,57 @@ impl Daemon {
         self
     }
 
+    /// Runs a task of the application beside the node of `run`, for example to write the daemon's own
+    /// records. A later call replaces it.
+    ///
+    /// `start` gets the node, which may still be joining, and the table `[app]` of the config file. A missing
+    /// table is an empty table, and `run` fails before it starts the node unless the table is a valid
+    /// `Settings`. The data directory saves the table with the other settings. An application without
+    /// settings takes a [`NoSettings`].
+    ///
+    /// The task may run for as long as the daemon, and is dropped before the node's shutdown. If it fails,
+    /// as a write does until a new cluster has formed, the daemon logs the cause and calls `start` again.
+    /// The pause doubles from a second to a minute. If it panics, the daemon stops.
+    ///
+    /// ```
+    /// use kad_node::NodeError;
+    /// use kad_node::cli::Daemon;
+    ///
+    /// #[derive(serde::Deserialize)]
+    /// struct Settings {
+    ///     region: String,
+    /// }
+    ///
+    /// let daemon = Daemon::new("shop-node", "1.0.0").on_start(|node, settings: Settings| async move {
+    ///     node.signed().put("region", settings.region).await?;
+    ///     Ok::<_, NodeError>(())
+    /// });
+    /// ```
+    #[must_use]
+    pub fn on_start<Settings, F, E>(
+        mut self,
+        start: impl Fn(Node, Settings) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        Settings: DeserializeOwned + Send + 'static,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        let start = Arc::new(start);
+        self.start_hook = Some(Box::new(move |table| {
+            let _: Settings = table.clone().try_into()?;
+            let start = start.clone();
+            Ok(Box::new(move |node| {
+                let (start, table) = (start.clone(), table.clone());
+                Box::pin(async move {
+                    let settings: Settings = table.try_into()?;
+                    start(node, settings).await.map_err(Into::into)
+                })
+            }))
+        }));
+        self
+    }
+
     /// Runs the command in the arguments of the process, and returns its exit status.
     ///
     /// The command takes over the process: it starts a Tokio runtime, handles signals, and installs
@@ -184,6 +246,12 @@ impl Daemon {
         super::main()
     }
 }
+
+/// The settings of a [start hook](Daemon::on_start) that has none. `run` refuses any key in the table `[app]`.
+#[derive(Debug, Clone, Copy, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct NoSettings {}
 
 /// The stock `kad-node`.
 impl Default for Daemon {
@@ -222,6 +290,10 @@ pub(super) fn has_peer_rule() -> bool {
 
 pub(super) fn custom_backend() -> Option<&'static OpenBackend> {
     current().open_backend.as_deref()
+}
+
+pub(super) fn start_hook() -> Option<&'static StartHook> {
+    current().start_hook.as_deref()
 }
 
 /// Puts the name of this program into the quoted commands of a message. Other occurrences of

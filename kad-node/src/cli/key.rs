@@ -28,8 +28,12 @@ pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {
         )));
     }
     read_secret(path).map_err(|error| {
-        Failure::usage(ErrorChain(&error))
-            .with_hint("make a key file with 'kad-node admin key new --out FILE'")
+        let hint = if identity::import(path).is_ok() {
+            "convert the key with 'kad-node admin key import FILE --out NEW_FILE'"
+        } else {
+            "make a key file with 'kad-node admin key new --out FILE'"
+        };
+        Failure::usage(ErrorChain(&error)).with_hint(hint)
     })
 }
 

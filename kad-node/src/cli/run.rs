@@ -68,6 +68,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     log_inherited(&start);
     start.settings.apply_membership();
     let settings = &start.settings;
+    let application = custom::Application::of(settings)?;
 
     let mut signals = Signals::for_daemon()?;
     args.parent.map(parent::stop_with).transpose()?;
@@ -121,6 +122,7 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         settings.network_secret_file.clone(),
         hangup,
     ));
+    let application = application.map(|it| tasks.spawn(it.run(node.clone().into())));
     let first_lines = tokio::spawn(print(announce(&node, settings, data, addresses)));
 
     let stop = async {
@@ -134,6 +136,9 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         }
     };
     let stop = wait_for_stop(&node, &mut tasks, stop).await?;
+    if let Some(application) = application {
+        application.abort();
+    }
 
     if stop == Stop::DuplicateKey {
         node.shutdown().await?;

@@ -216,3 +216,29 @@ fn a_first_start_that_has_ended_halfway_starts_again() {
         fs::remove_dir_all(data).unwrap();
     }
 }
+
+#[test]
+fn a_key_in_pem_is_imported_with_its_public_key() {
+    // The key of RFC 8410, section 10.3.
+    let root = tempfile::tempdir().unwrap();
+    let pem = root.path().join("node.pem");
+    let key = root.path().join("node.key");
+    let digits = "MC4CAQAwBQYDK2VwBCIEINTuctv5E1hK1bbY8fdp+K06/nwoy/HU++CXqI9EdVhC";
+    fs::write(
+        &pem,
+        format!("-----BEGIN PRIVATE KEY-----\n{digits}\n-----END PRIVATE KEY-----\n"),
+    )
+    .unwrap();
+
+    let refusal = run(&["admin", "key", "show", path(&pem)]).failure(2);
+    assert!(refusal.contains("admin key import"), "{refusal}");
+
+    let import = ["admin", "key", "import", path(&pem), "--out", path(&key)];
+    run(&import).text();
+    let shown = run(&["admin", "key", "show", path(&key)]).text();
+    assert!(
+        shown.contains("19bf44096984cdfe8541bac167dc3b96c85086aa30b6b6cb0c5c38ad703166e1"),
+        "{shown}"
+    );
+    assert!(run(&import).failure(2).contains("never overwritten"));
+}

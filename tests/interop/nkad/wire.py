@@ -193,7 +193,7 @@ class Socket:
 
     @staticmethod
     def read(source: Reader) -> Socket | None:
-        """Returns None for a socket of a later release."""
+        """Returns None for a locator, which only adapters dial, and for a socket of a later release."""
         match source.u32():
             case 0:
                 ip = IPv4Address(source.fixed(4))

@@ -241,6 +241,10 @@ impl Service {
         {
             self.handle(Event::FirstNode);
         }
+        let new_policy = self.network.reachability.new_policy.lock().take();
+        if let Some(policy) = new_policy {
+            self.handle(Event::ModePolicy(policy));
+        }
         self.check_held_connections();
         if self.agent.needs_servers() || self.agent.scope() == Scope::Any {
             self.report_connections();

@@ -14,8 +14,8 @@ use crate::storage::saved_state::{Document, SavedState};
 
 /// What a node does with peers at public addresses. A guess must not shut out the bootstrap node that
 /// would correct it.
-pub(super) const fn public_peers(kind: NetworkKind, is_guess: bool) -> PublicPeers {
-    match (kind.is_trusted(), is_guess) {
+pub(super) const fn public_peers(is_trusted: bool, is_guess: bool) -> PublicPeers {
+    match (is_trusted, is_guess) {
         (false, _) => PublicPeers::Admitted,
         (true, true) => PublicPeers::OnlyCalled,
         (true, false) => PublicPeers::Refused,
@@ -44,7 +44,7 @@ impl Adoption {
         while self.kinds.changed().await.is_ok() {
             let kind = *self.kinds.borrow_and_update();
             if let Some(gate) = &self.gate {
-                gate.set_public_peers(public_peers(kind, false));
+                gate.set_public_peers(public_peers(kind.is_trusted(), false));
             }
             self.record(kind).await;
 

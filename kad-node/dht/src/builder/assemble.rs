@@ -1,15 +1,16 @@
 //! Starts the tasks of a node.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use kad_core::routing::table::SubnetLimits;
 use kad_core::{Config, Contact, Kademlia, Keypair, NetworkKind, Rules};
-use kad_net::Transport;
+use kad_net::adapter::Adapter;
 use kad_net::admission::{Gate, Gated, RULE_DEADLINE};
 use kad_net::quic::QuicTransport;
 use kad_net::wire::{Codec, Scope};
+use kad_net::{Transport, WireAddress as _};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast, mpsc, watch};
 
@@ -19,7 +20,8 @@ use super::connectivity::Connectivity;
 use super::conversion::anonymous_writer;
 use super::open_store::{KeyOrigin, OpenStore};
 use super::shutdown::Supervisor;
-use crate::connectivity::mode::{Reachability, initial_mode};
+use crate::connectivity::mode::Reachability;
+use crate::connectivity::presence::PresenceFollower;
 use crate::connectivity::{mesh, saved_contacts};
 use crate::engine::address_filter::AddressFilter;
 use crate::engine::call_limits::CallLimits;
@@ -30,6 +32,7 @@ use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::handlers::Handlers;
 use crate::engine::holdings::{self, HoldingsServer};
 use crate::engine::join_state::{JoinState, RecentContacts, TableState};
+use crate::engine::mode_choice::ModeChoice;
 use crate::engine::pairs::{self, PairsServer};
 use crate::engine::postponed::repair_postponed;
 use crate::engine::rpc::Rpc;
@@ -54,6 +57,8 @@ pub(super) struct Network {
     pub(super) reachability: Option<watch::Receiver<Reachability>>,
     /// `transport` with its concrete type, if it is QUIC.
     pub(super) quic: Option<Arc<QuicTransport>>,
+    /// `transport` with its concrete type, if it runs in the application's stack.
+    pub(super) adapter: Option<Adapter>,
 }
 
 impl Builder {
@@ -77,6 +82,7 @@ impl Builder {
             gate,
             reachability,
             quic: None,
+            adapter: None,
         };
         self.assemble(keypair, network, store, applications).await
     }
@@ -94,16 +100,35 @@ impl Builder {
             gate,
             reachability,
             quic,
+            adapter,
         } = network;
         let transport = Arc::new(Gated::new(Arc::new(transport), gate.clone()));
         let id = keypair.node_id();
         let network = self.network_id();
         let rules = self.rules();
-        let codec =
-            Codec::new(rules.clone(), Scope::Any).with_software_version(env!("CARGO_PKG_VERSION"));
-        let addresses = Arc::new(AddressFilter::new(self.scope));
-        let initial_mode = initial_mode(self.mode, reachability.as_ref());
-        let config = Arc::new(self.core_config(initial_mode)?);
+        let has_locator = transport.local().address.locator().is_some();
+        let codec = Codec::new(rules.clone(), Scope::Any)
+            .with_software_version(env!("CARGO_PKG_VERSION"))
+            .with_locators(has_locator);
+        let addresses = Arc::new(AddressFilter::new(self.scope, gate.has_secret()));
+        let presence = adapter.clone().map(|adapter| PresenceFollower {
+            adapter,
+            is_founder: self.peers.is_empty(),
+            gate: gate.clone(),
+        });
+        let detected = match (&reachability, &presence) {
+            (Some(reachability), _) => reachability.borrow().mode,
+            (None, Some(presence)) => presence.apply(self.network_kind.unwrap_or_default()),
+            (None, None) => Mode::Server,
+        };
+        let mode_choice = ModeChoice {
+            policy: self.mode,
+            detected,
+        };
+        let initial_mode = mode_choice.mode();
+        let mut config = self.core_config(initial_mode)?;
+        config.founds_open_network &= adapter.is_none();
+        let config = Arc::new(config);
         let environment = self.environment.clone();
         let seed = u64::from_le_bytes(environment.random());
 
@@ -125,21 +150,25 @@ impl Builder {
         let (join_sender, join) = watch::channel(JoinState::Joining);
         let (mode_sender, mode) = watch::channel(initial_mode);
         let (network_kind_sender, network_kind) = watch::channel(config.network_kind);
+        let was_server = Arc::new(AtomicBool::new(false));
         let repair_bytes = Arc::new(AtomicU64::new(0));
         let subnet_stats = Arc::new(SubnetStats::default());
 
-        // Only the node's own UDP sockets show where a peer is.
-        let gate_of_udp = (quic.is_some() && self.socket.is_none()).then(|| gate.clone());
-        if let Some(gate) = &gate_of_udp {
+        // The sockets of other transports may stand for anything, and do not show where a peer is.
+        let sees_hosts = quic.is_some() && self.socket.is_none() || has_locator;
+        let gate_of_hosts = sees_hosts.then(|| gate.clone());
+        if let Some(gate) = &gate_of_hosts {
             let is_guess = config.adopts_network_kind && !config.knows_network_kind;
-            gate.set_public_peers(public_peers(config.network_kind, is_guess));
+            // A joiner on an adapter has no addresses from which it could tell an open network.
+            let may_be_trusted = config.network_kind.is_trusted() || is_guess && has_locator;
+            gate.set_public_peers(public_peers(may_be_trusted, is_guess));
         }
 
         if config.adopts_network_kind || !config.knows_network_kind {
             let adoption = Adoption {
                 initial_kind: config.network_kind,
                 kinds: network_kind.clone(),
-                gate: gate_of_udp,
+                gate: gate_of_hosts,
                 storage: storage.clone(),
                 policy: policy.clone(),
                 saved: Arc::downgrade(&saved),
@@ -238,6 +267,9 @@ impl Builder {
                 .with_shared_addresses(self.closed_network.is_some()),
             is_standalone: self.standalone_key.is_some(),
             is_temporary,
+            mode_choice,
+            mode: mode_sender,
+            was_server: was_server.clone(),
             clock,
             tasks: tasks.clone(),
             rpc: Arc::new(Rpc {
@@ -295,7 +327,12 @@ impl Builder {
         let local_network = connectivity.watch_local_network();
         connectivity.join(&local_network, &saved, events.subscribe(), join_sender);
         connectivity.follow_external_name();
-        connectivity.follow_reachability(mode_sender);
+        let mode_policy = watch::Sender::new(self.mode);
+        connectivity.follow_reachability(&mode_policy, detected);
+        if let Some(presence) = presence {
+            let following = presence.run(network_kind.clone(), engine.downgrade());
+            tasks.spawn_finite("mode", following);
+        }
 
         let publisher = if links_peers {
             None
@@ -335,6 +372,8 @@ impl Builder {
             bulk_reads: Semaphore::new(config.max_queries.min(Semaphore::MAX_PERMITS)),
 
             mode,
+            mode_policy,
+            was_server,
             reachability,
             publisher,
             gate,
@@ -354,6 +393,7 @@ impl Builder {
             is_standalone: self.standalone_key.is_some(),
             is_temporary,
             is_linked: links_peers,
+            is_managed: self.closed_network.is_some() || self.local_authority.is_some(),
             applications,
             store_hooks: hooks,
             environment,
@@ -369,6 +409,7 @@ impl Builder {
             subnet_stats,
             transport,
             quic,
+            adapter,
             connector,
 
             key_conflict,

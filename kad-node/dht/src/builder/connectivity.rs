@@ -1,6 +1,5 @@
 //! Starts the tasks that keep a node connected to its network.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use kad_core::{Config, Event, Keypair, Rules};
@@ -28,7 +27,7 @@ use crate::engine::join_state::{JoinState, RecentContacts, TableState};
 use crate::storage::saved_state::SavedState;
 use crate::tasks::Tasks;
 use crate::transport::NodeTransport;
-use crate::{Mode, ModePolicy};
+use crate::{Mode, ModePolicy, Peer};
 
 /// The parts of a starting node that these tasks need.
 pub(super) struct Connectivity<'a> {
@@ -149,10 +148,7 @@ impl Connectivity<'_> {
     /// start.
     fn reachability_check(&self) -> Option<ReachabilityCheck> {
         let builder = self.builder;
-        let has_name = builder
-            .peers
-            .iter()
-            .any(|peer| peer.host.parse::<IpAddr>().is_err());
+        let has_name = builder.peers.iter().any(Peer::is_name);
         let may_be_client = self.config.client_mode || has_name;
         if builder.mode != ModePolicy::Auto || !may_be_client {
             return None;
@@ -217,18 +213,20 @@ impl Connectivity<'_> {
         Some(sender)
     }
 
-    /// With [`ModePolicy::Auto`], sets `mode` to server mode while other nodes can reach this node.
-    pub(super) fn follow_reachability(&self, mode: watch::Sender<Mode>) {
-        let (ModePolicy::Auto, Some(reachability)) = (self.builder.mode, self.reachability) else {
+    /// Reports to the driver whether other nodes can reach this node. It has started with `detected`.
+    pub(super) fn follow_reachability(&self, policy: &watch::Sender<ModePolicy>, detected: Mode) {
+        let Some(reachability) = self.reachability else {
             return;
         };
-        let updating = update_mode(reachability.clone(), self.engine.downgrade(), mode);
+        let engine = self.engine.downgrade();
+        let updating = update_mode(reachability.clone(), engine, policy.subscribe(), detected);
         self.tasks.spawn("mode", updating);
         if let Some(quic) = self.quic {
             let testing = firewall::test_while_client(
                 Arc::downgrade(quic),
                 self.engine.downgrade(),
                 self.mode.clone(),
+                policy.subscribe(),
                 self.join.clone(),
             );
             self.tasks.spawn("firewall", testing);

@@ -9,7 +9,7 @@ use kad_core::wire::FIRST_USER_PORT;
 use super::bootstrap::{BootstrapAddresses, is_public};
 use super::{Builder, Mdns};
 use crate::net::Scope;
-use crate::{ModePolicy, SpawnError};
+use crate::{ModePolicy, Peer, SpawnError};
 
 /// The fewest nodes that found a cluster after they have found each other by a name or by discovery.
 const DISCOVERED_FOUNDERS: usize = 3;
@@ -100,10 +100,7 @@ impl Builder {
     /// A DNS name and discovery yield only the nodes that are up, so a few empty nodes could take
     /// themselves for all machines of their cluster.
     pub(super) fn default_founders(&self) -> usize {
-        let has_name = self
-            .peers
-            .iter()
-            .any(|peer| peer.host.parse::<IpAddr>().is_err());
+        let has_name = self.peers.iter().any(Peer::is_name);
         if self.closed_network.is_none() && (has_name || self.has_only_discovery()) {
             DISCOVERED_FOUNDERS
         } else {

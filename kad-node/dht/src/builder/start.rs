@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use kad_core::{ErrorChain, Keypair, NetworkId, NetworkKind};
+use kad_net::adapter::Adapter;
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{BindError, NatConfig, QuicConfig, QuicTransport};
 use kad_net::wire::Scope;
@@ -15,7 +16,7 @@ use super::assemble::Network;
 use super::bootstrap::BootstrapAddresses;
 use super::local_network::{Mdns, is_loopback};
 use super::mainline::MainlineSettings;
-use super::open_store::KeyOrigin;
+use super::open_store::{KeyOrigin, OpenStore};
 use super::recorded::Recorded;
 use super::{Builder, missing_store, network_kind};
 use crate::connectivity::mode::Reachability;
@@ -25,6 +26,13 @@ use crate::storage::data_directory::DataDirectory;
 use crate::storage::saved_state::{Document, SavedState};
 use crate::transport::DynTransport;
 use crate::{ModePolicy, Node, SpawnError, identity, spans};
+
+/// What carries the requests of a node.
+enum Carrier {
+    Quic,
+    Custom(Keypair, DynTransport),
+    Adapter(Keypair, Adapter),
+}
 
 impl Builder {
     /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait
@@ -36,7 +44,7 @@ impl Builder {
     /// # Panics
     /// Outside of a tokio runtime.
     pub async fn spawn(self) -> Result<Node, SpawnError> {
-        self.spawn_boxed(None).await
+        self.spawn_boxed(Carrier::Quic).await
     }
 
     /// Starts a node with another transport, which must belong to `keypair` and to the network of
@@ -55,29 +63,52 @@ impl Builder {
         transport: impl Transport,
     ) -> Result<Node, SpawnError> {
         let transport = DynTransport::new(Arc::new(transport));
-        self.spawn_boxed(Some((keypair, transport))).await
+        self.spawn_boxed(Carrier::Custom(keypair, transport)).await
+    }
+
+    /// Starts a node on the connections of an application. `kad_iroh::spawn` and `kad_libp2p::spawn` call
+    /// this method; the adapter must belong to `keypair` and to the [network](Self::network_id) of this
+    /// builder.
+    ///
+    /// The network needs a [name](Self::network), and its founder needs a [kind](Self::network_kind), as
+    /// strangers may reach the application. The settings for sockets, NAT traversal and discovery have no
+    /// effect.
+    ///
+    /// # Errors
+    /// [`SpawnError`]; no file was overwritten.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub async fn spawn_with_adapter(
+        self,
+        keypair: Keypair,
+        adapter: Adapter,
+    ) -> Result<Node, SpawnError> {
+        self.spawn_boxed(Carrier::Adapter(keypair, adapter)).await
     }
 
     /// The body of an `async fn` is compiled in each crate that awaits it. Boxed, the whole node is
     /// compiled here once.
     #[inline(never)]
-    fn spawn_boxed(
-        mut self,
-        custom: Option<(Keypair, DynTransport)>,
-    ) -> BoxFuture<'static, Result<Node, SpawnError>> {
+    fn spawn_boxed(mut self, carrier: Carrier) -> BoxFuture<'static, Result<Node, SpawnError>> {
         Box::pin(async move {
             let backend = self.store.0.as_ref();
             self.is_temporary |= backend.is_some_and(|backend| !backend.is_durable());
 
             let applications = self.create_applications()?;
             let span = spans::node();
-            match custom {
-                Some((keypair, transport)) => {
+            match carrier {
+                Carrier::Adapter(keypair, adapter) => {
+                    spans::set_id(&span, keypair.node_id());
+                    let starting = self.start_on_adapter(keypair, adapter, applications);
+                    starting.instrument(span).await
+                }
+                Carrier::Custom(keypair, transport) => {
                     spans::set_id(&span, transport.local().id);
                     let starting = self.start_with(keypair, transport, applications);
                     starting.instrument(span).await
                 }
-                None => {
+                Carrier::Quic => {
                     let starting = self.start_quic(applications, &span);
                     starting.instrument(span.clone()).await
                 }
@@ -140,13 +171,11 @@ impl Builder {
 
         // Fill in the settings that were left open, from the defaults recorded by earlier runs and
         // from the addresses of the peers.
-        let mut recorded = self.with_saved(&saved, Recorded::open).await??;
+        let recorded = self.with_saved(&saved, Recorded::open).await??;
         self.check_has_store(&saved, recorded).await?;
         let kind_to_record = self.choose_network_kind(recorded, &bootstrap, &contacts)?;
         self.check_proxy()?;
-        if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
-            self.max_storage = recorded.max_storage(kind);
-        }
+        self.choose_max_storage(recorded);
 
         let has_default_listen = self.listen.is_empty();
         if has_default_listen {
@@ -209,7 +238,34 @@ impl Builder {
         self.listen = config.listen;
 
         // Record the start only after binding, so that a start with a wrong listen address does not
-        // affect later starts. The store comes first, as the directory then requires it.
+        // affect later starts.
+        self.record_start(&mut store, recorded, kind_to_record)
+            .await?;
+
+        if let Some(address) = self.external_socket() {
+            transport.reachability().set_mapped(vec![address]);
+        }
+        let reachability = self
+            .nat
+            .then(|| Reachability::follow(transport.reachability().network_report(), &store.tasks));
+        let network = Network {
+            transport: DynTransport::new(transport.clone()),
+            gate,
+            reachability,
+            quic: Some(transport),
+            adapter: None,
+        };
+        self.assemble(keypair, network, store, applications).await
+    }
+
+    /// Records the node's identity, and its kind of network if that is final. The store comes first, as the
+    /// directory then requires it.
+    pub(super) async fn record_start(
+        &self,
+        store: &mut OpenStore,
+        mut recorded: Recorded,
+        kind_to_record: Option<NetworkKind>,
+    ) -> Result<(), SpawnError> {
         let has_store = store.record_identity().await;
         let storage = store.storage.clone();
         let kept_kind = recorded.network_kind();
@@ -227,24 +283,18 @@ impl Builder {
             recorded
         };
         store.recorded = Some(self.with_saved(&store.saved, record).await?);
+        Ok(())
+    }
 
-        if let Some(address) = self.external_socket() {
-            transport.reachability().set_mapped(vec![address]);
+    /// Takes the default limit of the embedded store from the disk that the first start has seen.
+    pub(super) fn choose_max_storage(&mut self, recorded: Recorded) {
+        if let (Some(kind), None, None) = (self.network_kind, self.max_storage, &self.store.0) {
+            self.max_storage = recorded.max_storage(kind);
         }
-        let reachability = self
-            .nat
-            .then(|| Reachability::follow(transport.reachability().network_report(), &store.tasks));
-        let network = Network {
-            transport: DynTransport::new(transport.clone()),
-            gate,
-            reachability,
-            quic: Some(transport),
-        };
-        self.assemble(keypair, network, store, applications).await
     }
 
     /// Fails if the data directory has been used, and its store is gone.
-    async fn check_has_store(
+    pub(super) async fn check_has_store(
         &self,
         saved: &Arc<SavedState>,
         recorded: Recorded,
@@ -316,6 +366,17 @@ impl Builder {
             .closed_network
             .as_ref()
             .map_or(keypair, |network| network.keypair.clone());
+        self.check_transport(&keypair, &transport)?;
+        self.standalone_key = None;
+        self.spawn_on(keypair, transport, None, applications).await
+    }
+
+    /// Fails unless a transport belongs to this key and to this network.
+    pub(super) fn check_transport(
+        &self,
+        keypair: &Keypair,
+        transport: &DynTransport,
+    ) -> Result<(), SpawnError> {
         let local = transport.local().id;
         let own = keypair.node_id();
         if local != own {
@@ -330,11 +391,13 @@ impl Builder {
         {
             return Err(SpawnError::OtherNetwork);
         }
-        self.standalone_key = None;
-        self.spawn_on(keypair, transport, None, applications).await
+        Ok(())
     }
 
-    pub(super) fn network_id(&self) -> NetworkId {
+    /// The hash of the network's [name](Self::network) and [parameters](Self::parameters), by which a
+    /// transport keeps networks apart.
+    #[must_use]
+    pub fn network_id(&self) -> NetworkId {
         match &self.closed_network {
             Some(network) => network.id,
             None => NetworkId::new(&self.network, &self.parameters),

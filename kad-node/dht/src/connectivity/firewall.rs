@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::backoff::Backoff;
-use super::mode::Mode;
+use super::mode::{Mode, ModePolicy};
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::join_state::{JoinState, wait_until};
 
@@ -34,10 +34,11 @@ pub(crate) async fn test_while_client(
     transport: Weak<QuicTransport>,
     engine: WeakDriverHandle,
     mode: watch::Receiver<Mode>,
+    policy: watch::Receiver<ModePolicy>,
     join: watch::Receiver<JoinState>,
 ) {
     tokio::select! {
-        () = repeat(&transport, &engine, &mode, &join) => {}
+        () = repeat(&transport, &engine, &mode, &policy, &join) => {}
         // The channel closes with the transport.
         _ = wait_until(&mode, |_| false) => {}
     }
@@ -47,17 +48,19 @@ async fn repeat(
     transport: &Weak<QuicTransport>,
     engine: &WeakDriverHandle,
     mode: &watch::Receiver<Mode>,
+    policy: &watch::Receiver<ModePolicy>,
     join: &watch::Receiver<JoinState>,
 ) {
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-    while wait_until(mode, |mode| *mode == Mode::Client).await
+    while wait_until(policy, |policy| *policy == ModePolicy::Auto).await
+        && wait_until(mode, |mode| *mode == Mode::Client).await
         && wait_until(join, |state| *state != JoinState::Joining).await
         && let Some(contacts) = engine.contacts().await
     {
         if contacts.len() >= SMALL_NETWORK {
             sleep(PROOF_TIME).await;
         }
-        let is_client = *mode.borrow() == Mode::Client;
+        let is_client = *mode.borrow() == Mode::Client && *policy.borrow() == ModePolicy::Auto;
         if is_client
             && let Some(transport) = transport.upgrade()
             && let Some(address) = transport.test_firewall().await

@@ -3,7 +3,7 @@
 //! A server is in the routing tables of others, answers them and stores their records, so they have
 //! to reach it. By default a node is a server while nodes that it has never contacted can reach it,
 //! and a client otherwise. The transport detects that (`kad_net::nat::reachability`), and this
-//! module passes it to the state machine.
+//! module passes it to the driver, which combines it with the policy.
 
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::reachability::ProbeProgress;
@@ -53,39 +53,26 @@ impl Reachability {
     }
 }
 
-/// The initial mode. With a transport without detection, all nodes are reachable.
-pub(crate) fn initial_mode(
-    choice: ModePolicy,
-    reachability: Option<&watch::Receiver<Reachability>>,
-) -> Mode {
-    match (choice, reachability) {
-        (ModePolicy::Client, _) => Mode::Client,
-        (ModePolicy::Server, _) | (ModePolicy::Auto, None) => Mode::Server,
-        (ModePolicy::Auto, Some(reachability)) => reachability.borrow().mode,
-    }
-}
-
 /// Passes changes of mode from the transport to the driver, until one of them stops.
 pub(crate) async fn update_mode(
     mut reachability: watch::Receiver<Reachability>,
     engine: WeakDriverHandle,
-    mode: watch::Sender<Mode>,
+    policy: watch::Receiver<ModePolicy>,
+    mut detected: Mode,
 ) {
     loop {
         let current = reachability.borrow_and_update().clone();
-        if current.mode != *mode.borrow() {
-            let client_mode = current.mode == Mode::Client;
+        if std::mem::replace(&mut detected, current.mode) != current.mode {
             if engine
-                .send(DriverCommand::Input(kad_core::Input::SetMode {
-                    client_mode,
-                }))
+                .send(DriverCommand::DetectedMode(detected))
                 .await
                 .is_err()
             {
                 return;
             }
-            tracing::info!(mode = ?current.mode, "{}", explain(&current));
-            mode.send_replace(current.mode);
+            if *policy.borrow() == ModePolicy::Auto {
+                tracing::info!(mode = ?detected, "{}", explain(&current));
+            }
         }
         if reachability.changed().await.is_err() {
             return;
@@ -124,23 +111,6 @@ mod tests {
     use kad_net::nat::candidates::Candidate;
 
     use super::*;
-
-    #[test]
-    fn the_configured_mode_overrides_the_transport() {
-        let peer_record = PeerRecord::default();
-        let (sender, reachability) = watch::channel(Reachability {
-            mode: Mode::Client,
-            probe_progress: ProbeProgress::NoHelpers,
-            peer_record,
-        });
-        let first = |choice| initial_mode(choice, Some(&reachability));
-        assert_eq!(first(ModePolicy::Auto), Mode::Client);
-        assert_eq!(first(ModePolicy::Server), Mode::Server);
-        sender.send_modify(|reachability| reachability.mode = Mode::Server);
-        assert_eq!(first(ModePolicy::Auto), Mode::Server);
-        assert_eq!(first(ModePolicy::Client), Mode::Client);
-        assert_eq!(initial_mode(ModePolicy::Auto, None), Mode::Server);
-    }
 
     #[test]
     fn the_log_gives_the_reason_for_a_mode() {

@@ -16,7 +16,7 @@ use crate::storage::saved_state::{Document, SavedState};
 
 const VERSION: u32 = 1;
 
-/// Saved contacts: more than an ordinary routing table has in a large network, and half a megabyte
+/// Saved contacts: more than an ordinary routing table has in a large network, and a megabyte
 /// at most.
 const MAX_CONTACTS: usize = 1024;
 
@@ -31,6 +31,9 @@ struct Snapshot {
 struct SavedContact {
     id: String,
     addresses: Vec<SocketAddr>,
+    /// The text of the locator of a node on an adapter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    locator: Option<String>,
     /// When a storing node last answered, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_seen: Option<u64>,
@@ -43,7 +46,8 @@ impl SavedContact {
     fn new(contact: &Contact<NodeAddress>) -> Self {
         Self {
             id: contact.id.to_string(),
-            addresses: contact.address.sockets().to_vec(),
+            addresses: contact.address.ip_sockets().to_vec(),
+            locator: contact.address.locator().map(ToString::to_string),
             last_seen: None,
             reported: None,
         }
@@ -145,8 +149,10 @@ fn parse(snapshot: &Snapshot, network: &NetworkId) -> io::Result<Vec<StoringNode
     }
     let saved = snapshot.contacts.iter().take(MAX_CONTACTS);
     let parse = |saved: &SavedContact| {
+        let locator = saved.locator.as_deref().map(str::parse).transpose().ok()?;
+        let address = NodeAddress::of_parts(saved.addresses.iter().copied(), locator)?;
         Some(StoringNode {
-            contact: Contact::new(saved.id.parse().ok()?, NodeAddress::new(&saved.addresses)?),
+            contact: Contact::new(saved.id.parse().ok()?, address),
             last_seen: UnixTime::from_secs(saved.last_seen.unwrap_or_default()),
             reported: saved.reported.unwrap_or_default(),
         })
@@ -168,7 +174,7 @@ mod tests {
         let path = dir.path().join("contacts.json");
         let state = SavedState::new(Some(DataDirectory::open(dir.path()).unwrap()));
         let network = NetworkId::new("test", &Parameters::default());
-        let contacts: Vec<_> = (1..=3u16)
+        let mut contacts: Vec<_> = (1..=3u16)
             .map(|n| {
                 Contact::new(
                     NodeId::from_bytes([n as u8; 32]),
@@ -176,6 +182,8 @@ mod tests {
                 )
             })
             .collect();
+        contacts[1].address = "~AQNrZXk".parse().unwrap();
+        contacts[2].address = "192.0.2.7:4000,~AANrZXk".parse().unwrap();
         assert!(load(&state, &network).is_empty());
         save(&state, &in_memory(), &network, &contacts);
         assert_eq!(load(&state, &network), contacts);

@@ -4,16 +4,19 @@
 //! public ones, so that it cannot direct this node at hosts of its local network. The rule needs no
 //! knowledge of the network as a whole: a contact has a private address only if it was given by the
 //! user, seen in a handshake, or returned by a private peer.
+//!
+//! A relayed peer on an adapter may be anywhere, and counts as public. If it has proven the secret of
+//! the network, it counts as private until this node has met a public peer.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kad_core::Contact;
-use kad_net::WireAddress as _;
+use kad_core::{Address as _, Contact};
 use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
+use kad_net::{Locator, WireAddress as _};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -40,14 +43,17 @@ pub struct IgnoredAddress {
 pub(crate) struct AddressFilter {
     /// The scope for all peers, if the user has chosen one.
     fixed: Option<Scope>,
+    /// Whether all peers have proven a secret.
+    has_secret: bool,
     has_public_peer: AtomicBool,
     ignored: Mutex<VecDeque<(IgnoredAddress, Instant)>>,
 }
 
 impl AddressFilter {
-    pub(crate) const fn new(fixed: Option<Scope>) -> Self {
+    pub(crate) const fn new(fixed: Option<Scope>, has_secret: bool) -> Self {
         Self {
             fixed,
+            has_secret,
             has_public_peer: AtomicBool::new(false),
             ignored: Mutex::new(VecDeque::new()),
         }
@@ -56,8 +62,11 @@ impl AddressFilter {
     /// Records a message from a peer at this address, and returns the scope of the addresses in the
     /// message.
     pub(crate) fn on_message(&self, peer: &NodeAddress) -> Scope {
-        let mut sockets = peer.sockets().iter();
-        if !sockets.any(|socket| Scope::Global.admits_host(socket.ip())) {
+        let is_relayed = peer.ip_sockets().is_empty();
+        if is_relayed && self.has_secret {
+            return self.record_scope();
+        }
+        if !is_relayed && !peer.hosts().any(|ip| Scope::Global.admits_host(ip)) {
             return self.fixed.unwrap_or(Scope::Any);
         }
         self.has_public_peer.store(true, Ordering::Relaxed);
@@ -88,12 +97,12 @@ impl AddressFilter {
         };
         let is_usable = |socket: &SocketAddr| Scope::Global.admits(*socket);
         contacts.retain_mut(|contact| {
-            let sockets = contact.address.sockets();
-            if sockets.iter().all(is_usable) {
+            let sockets = contact.address.ip_sockets();
+            let scope = contact.address.locator().map(Locator::scope);
+            if sockets.iter().all(is_usable) && scope != Some(Scope::Any) {
                 return true;
             }
-            let usable: Vec<_> = sockets.iter().copied().filter(is_usable).collect();
-            let Some(address) = NodeAddress::new(&usable) else {
+            let Some(address) = contact.address.within(Scope::Global) else {
                 self.report(sockets[0], peer);
                 return false;
             };
@@ -160,7 +169,7 @@ mod tests {
 
     #[test]
     fn only_private_peers_may_return_private_addresses() {
-        let filter = AddressFilter::new(None);
+        let filter = AddressFilter::new(None, false);
         assert_eq!(used(&filter, "192.168.1.2:4000", &RETURNED), RETURNED);
         assert_eq!(
             (filter.record_scope(), filter.ignored().len()),
@@ -180,16 +189,35 @@ mod tests {
     }
 
     #[test]
+    fn a_relayed_peer_names_private_hosts_only_with_the_secret_and_among_private_peers() {
+        let relayed = "~AQNrZXk";
+        let named = ["10.0.0.1:4000,~AQNvbmU"];
+        let without_private_hosts = ["~AANvbmU"];
+        assert_eq!(
+            used(&AddressFilter::new(None, false), relayed, &named),
+            without_private_hosts
+        );
+
+        let filter = AddressFilter::new(None, true);
+        assert_eq!(used(&filter, relayed, &named), named);
+        assert_eq!(
+            used(&filter, "1.1.1.1:4000,~AQNrZXk", &named),
+            without_private_hosts
+        );
+        assert_eq!(used(&filter, relayed, &named), without_private_hosts);
+    }
+
+    #[test]
     fn a_fixed_scope_applies_to_all_peers() {
-        let filter = AddressFilter::new(Some(Scope::Any));
+        let filter = AddressFilter::new(Some(Scope::Any), false);
         assert_eq!(used(&filter, "1.1.1.1:4000", &RETURNED), RETURNED);
-        let filter = AddressFilter::new(Some(Scope::Global));
+        let filter = AddressFilter::new(Some(Scope::Global), false);
         assert_eq!(used(&filter, "10.0.0.9:4000", &RETURNED).len(), 2);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_report_has_the_latest_addresses_for_two_hours() {
-        let filter = AddressFilter::new(None);
+        let filter = AddressFilter::new(None, false);
         for port in 4000..4100 {
             used(&filter, "1.1.1.1:4000", &[&format!("10.0.0.1:{port}")]);
         }

@@ -20,6 +20,7 @@ mod reads;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kad_core::limits::Source;
@@ -29,6 +30,7 @@ use kad_core::{
     RequestId, StoreId, UnixTime, Verdict,
 };
 use kad_net::admission::PeerGuard;
+use kad_net::nat::reachability::{Mode, ModePolicy};
 use kad_net::quic::NodeAddress;
 use kad_store::Reader;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -38,6 +40,7 @@ use tracing::Span;
 
 use self::reads::{Answer, MAX_READS, Query, Reading};
 use super::join_state::{JoinState, RecentContacts, TableState};
+use super::mode_choice::ModeChoice;
 use super::refusals::Exchange;
 use super::rpc::{Decoded, Incoming, Rpc, VerifiedResponse};
 use crate::environment::Clock;
@@ -77,8 +80,12 @@ pub(crate) enum DriverCommand {
     },
     /// Cancel the queries whose callers have dropped their futures.
     Cancel,
-    /// Pass an input that has no answer, such as a change of mode.
+    /// Pass an input that has no answer.
     Input(Input<NodeAddress>),
+    /// The application has changed how the mode is chosen.
+    ModePolicy(ModePolicy),
+    /// The transport has found that peers can reach this node, or that they cannot.
+    DetectedMode(Mode),
     /// Read from the state machine.
     Inspect(Inspector),
     /// Lease a record, to be republished at `due`; the answer is the verdict of the store.
@@ -119,6 +126,10 @@ pub(crate) struct DriverParts {
     pub(crate) is_temporary: bool,
     /// The kind of network, which a joiner takes from its bootstrap nodes.
     pub(crate) network_kind: watch::Sender<kad_core::NetworkKind>,
+    pub(crate) mode_choice: ModeChoice,
+    pub(crate) mode: watch::Sender<Mode>,
+    /// Set when a server with records becomes a client.
+    pub(crate) was_server: Arc<AtomicBool>,
     pub(crate) machine: Kademlia<NodeAddress>,
     pub(crate) clock: Clock,
     pub(crate) tasks: Tasks,
@@ -301,6 +312,14 @@ impl Driver {
                 }
             }
             DriverCommand::Input(input) => self.feed(input),
+            DriverCommand::ModePolicy(policy) => {
+                self.parts.mode_choice.policy = policy;
+                self.update_mode();
+            }
+            DriverCommand::DetectedMode(mode) => {
+                self.parts.mode_choice.detected = mode;
+                self.update_mode();
+            }
             DriverCommand::Inspect(inspect) => inspect(&self.parts.machine),
             DriverCommand::Lease {
                 record,
@@ -314,6 +333,20 @@ impl Driver {
             }
         }
         true
+    }
+
+    fn update_mode(&mut self) {
+        let mode = self.parts.mode_choice.mode();
+        if mode != *self.parts.mode.borrow() {
+            let client_mode = mode == Mode::Client;
+            let has_replicas =
+                self.parts.machine.config().stores && self.parts.storage.stats().records > 0;
+            self.parts
+                .was_server
+                .fetch_or(client_mode && has_replicas, Ordering::Relaxed);
+            self.feed(Input::SetMode { client_mode });
+            self.parts.mode.send_replace(mode);
+        }
     }
 
     fn on_decoded(&mut self, decoded: Decoded) {

@@ -171,7 +171,14 @@ impl Rpc {
             exchange.on_received(&response);
         }
 
-        self.addresses.filter(&to.address, response.contacts_mut());
+        // The sockets beside a locator are only claims, whereas a dial of sockets reaches one of them.
+        let sender = if to.address.locator().is_some() {
+            &from
+        } else {
+            to
+        };
+        self.addresses
+            .filter(&sender.address, response.contacts_mut());
         if let Some(contacts) = response.contacts_mut() {
             // Drop client-only and banned peers. Keep a peer that only the admission rule has
             // refused, because the rule is evaluated again when the peer is contacted.
@@ -207,6 +214,19 @@ impl Rpc {
             response,
             rtt: measures_rtt.then_some(answer.rtt),
         })
+    }
+
+    /// Fails unless a direct path leads to a peer.
+    pub(super) async fn check_host(&self, to: &Contact<NodeAddress>) -> Result<(), Failure> {
+        let has_host = self.transport.has_host(to).await.map_err(|error| {
+            tracing::debug!(peer = ?to.id, address = %to.address, error = %ErrorChain(&error), "a dial has failed");
+            error.failure()
+        })?;
+        if !has_host {
+            tracing::debug!(peer = ?to.id, "a server of an open network is reached only through a relay");
+            return Err(Failure::Unreachable);
+        }
+        Ok(())
     }
 
     fn on_received<'a>(&self, records: impl Iterator<Item = &'a Record>) {
@@ -371,6 +391,8 @@ impl Rpc {
                 .iter()
                 .any(|socket| socket.ip() == claimed.ip())
         };
+        // A peer with a locator is not dialled at a socket, so its claim could only forge a subnet.
+        let claimed = claimed.filter(|_| source.locator().is_none());
         match claimed.filter(|claimed| !source.sockets().contains(claimed)) {
             None => {}
             Some(claimed) if !scope.admits(claimed) => self.addresses.report(claimed, source),

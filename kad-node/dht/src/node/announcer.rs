@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::record::{MAX_PROVIDER_PAYLOAD, Slot};
 use kad_core::{Announcement, ErrorChain, Event, Keypair, Kind, QueryError, Record, UnixTime};
+use kad_net::adapter::Adapter;
 use kad_net::quic::NodeAddress;
 use kad_net::wire::Scope;
 use kad_net::wire::announcement::{split_address, with_address, without_address};
@@ -45,8 +46,12 @@ impl Node {
         signed_payload(address.as_ref(), payload)
     }
 
-    /// The address for the announcements of this node; a client has none.
+    /// The address for the announcements of this node. A client has none, unless the application's stack
+    /// makes it reachable.
     async fn announced_address(&self) -> Option<NodeAddress> {
+        if self.inner.adapter.is_some() {
+            return Some(self.contact().address);
+        }
         if self.is_client() {
             return None;
         }
@@ -59,6 +64,7 @@ impl Node {
         let mut events = self.events();
         let mut mode = self.inner.mode.clone();
         let mut reachability = self.inner.reachability.clone();
+        let mut presence = self.inner.adapter.as_ref().map(Adapter::presence);
         let mut backoff = Backoff::new(MIN_ADDRESS_DELAY, MAX_ADDRESS_DELAY);
         let mut has_contacts = false;
 
@@ -83,7 +89,12 @@ impl Node {
                 }
             }
 
-            let reachability_changed = async { reachability.as_mut()?.changed().await.ok() };
+            let reachability_changed = async {
+                match &mut presence {
+                    Some(presence) => presence.changed().await.ok(),
+                    None => reachability.as_mut()?.changed().await.ok(),
+                }
+            };
             is_due = tokio::select! {
                 () = self.stopped() => return,
                 Some(()) = reachability_changed => has_contacts,

@@ -234,6 +234,9 @@ impl Node {
             known.map(|entry| entry.contact.clone())
         });
         let connected = || {
+            if let Some(adapter) = &self.inner.adapter {
+                return adapter.connected(id);
+            }
             let path = self
                 .peers()
                 .path_to(id)

@@ -7,6 +7,7 @@
 
 use std::collections::HashSet;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -53,9 +54,11 @@ impl Node {
     /// `shutdown` do not compile it again.
     pub(super) fn hand_over(&self) -> BoxFuture<'_, Option<Handover>> {
         Box::pin(async move {
+            let may_hold_replicas =
+                self.is_storing() || self.inner.was_server.load(Ordering::Relaxed);
             // The peers would forget the other process with this key.
             if !self.inner.is_temporary
-                || !self.is_storing()
+                || !may_hold_replicas
                 || self.diagnostics().has_duplicate_key()
             {
                 return None;

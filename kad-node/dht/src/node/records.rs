@@ -3,6 +3,7 @@
 use kad_core::outcome::{self, QueryStats};
 use kad_core::record::chosen_key;
 use kad_core::{Command, Contact, Key, Kind, Listing, NodeId, Read, Record, Subkey};
+use kad_net::WireAddress as _;
 use kad_net::quic::NodeAddress;
 use kad_net::wire::announcement::split_address;
 
@@ -99,6 +100,13 @@ impl Node {
     pub(super) fn provider_of(&self, announcement: &Record) -> Option<Provider> {
         let public_key = announcement.author()?;
         let (address, payload) = split_address(&announcement.value(), self.scope());
+        let address =
+            address.and_then(
+                |address: NodeAddress| match self.local().address.locator() {
+                    Some(_) => Some(address),
+                    None => NodeAddress::new(address.ip_sockets()),
+                },
+            );
         Some(Provider {
             id: NodeId::from_public_key(&public_key),
             address,

@@ -1,4 +1,4 @@
-//! `admin key`: makes and shows key files. The secret is never printed.
+//! `admin key`: makes, imports and shows key files. The secret is never printed.
 
 use std::path::{Path, PathBuf};
 
@@ -24,6 +24,16 @@ pub(crate) enum Command {
         #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
         out: PathBuf,
     },
+    /// Make a key file from an Ed25519 key in PEM, DER or libp2p's format
+    #[command(after_help = "Example:\n  kad-node admin key import node.pem --out node.key")]
+    Import {
+        /// The key of the other program; it is not changed
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        /// File to write; only its owner can read it
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
+        out: PathBuf,
+    },
     /// Show the node id and the public key of a key file
     #[command(after_help = "Example:\n  kad-node admin key show owner.key")]
     Show {
@@ -37,6 +47,12 @@ pub(crate) fn execute(command: Command) -> CommandResult {
     match command {
         Command::New { out } => {
             let keypair = identity::generate().map_err(write_failure)?;
+            identity::write_new(&out, &keypair).map_err(write_failure)?;
+            Ok(describe(&out, &keypair))
+        }
+        Command::Import { file, out } => {
+            let keypair =
+                identity::import(&file).map_err(|error| Failure::usage(ErrorChain(&error)))?;
             identity::write_new(&out, &keypair).map_err(write_failure)?;
             Ok(describe(&out, &keypair))
         }

@@ -1,13 +1,12 @@
 //! Dials the bootstrap nodes. Each address of a name is a node of its own.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::{Contact, Input, NodeId};
+use kad_core::{Address as _, Contact, Input, NodeId};
 use kad_net::quic::NodeAddress;
 use kad_net::{Transport as _, WireAddress as _};
 use parking_lot::Mutex;
@@ -16,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::WeakDriverHandle;
 use crate::environment::Environment;
-use crate::peer::{Peer, PeerError, PeerErrorKind, identify_socket};
+use crate::peer::{Peer, PeerError, PeerErrorKind, identify_address};
 use crate::transport::NodeTransport;
 
 /// Once a bootstrap node has answered, the others have a grace period of this multiple of its
@@ -28,7 +27,7 @@ const MIN_GRACE_PERIOD: Duration = Duration::from_millis(50);
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The present addresses of one name, each with the id that has last answered there.
-type Ids = BTreeMap<SocketAddr, Option<NodeId>>;
+type Ids = BTreeMap<NodeAddress, Option<NodeId>>;
 
 /// The bootstrap nodes, and the means to dial them.
 pub(crate) struct BootstrapNodes {
@@ -41,10 +40,10 @@ pub(crate) struct BootstrapNodes {
 }
 
 /// One address of the peer with this index.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Target {
     index: usize,
-    socket: SocketAddr,
+    address: NodeAddress,
 }
 
 impl BootstrapNodes {
@@ -70,28 +69,29 @@ impl BootstrapNodes {
     /// The bootstrap node at an address, if there is one.
     pub(super) async fn find(&self, address: &NodeAddress) -> Option<Target> {
         let mut targets = self.targets().await.into_iter();
-        targets.find(|target| address.sockets().contains(&target.socket))
+        targets.find(|target| address.overlaps(&target.address))
     }
 
     /// The addresses of a peer in random order, so that all servers of a name share the load.
     async fn resolve(&self, index: usize) -> Result<Vec<Target>, PeerError> {
-        let mut sockets = self.peers[index].resolve().await?;
-        sockets.sort_by_cached_key(|_| self.environment.random::<4>());
+        let mut addresses = self.peers[index].addresses().await?;
+        addresses.sort_by_cached_key(|_| self.environment.random::<4>());
 
         let mut all = self.ids.lock();
         let earlier = all.remove(&index).unwrap_or_default();
-        let with_id = |socket: &SocketAddr| (*socket, earlier.get(socket).copied().flatten());
-        all.insert(index, sockets.iter().map(with_id).collect());
-        Ok(sockets
+        let with_id =
+            |address: &NodeAddress| (address.clone(), earlier.get(address).copied().flatten());
+        all.insert(index, addresses.iter().map(with_id).collect());
+        Ok(addresses
             .into_iter()
-            .map(|socket| Target { index, socket })
+            .map(|address| Target { index, address })
             .collect())
     }
 
     /// Dials a bootstrap node, and remembers its id.
     pub(super) async fn identify(&self, target: Target) -> Result<Contact<NodeAddress>, PeerError> {
         let peer = &self.peers[target.index];
-        let result = identify_socket(&self.transport, peer, target.socket).await;
+        let result = identify_address(&self.transport, peer, target.address.clone()).await;
         let id = match &result {
             Ok(contact) => contact.id,
             Err(error) if matches!(error.kind, PeerErrorKind::ThisNode) => {
@@ -103,7 +103,7 @@ impl BootstrapNodes {
             .lock()
             .entry(target.index)
             .or_default()
-            .insert(target.socket, Some(id));
+            .insert(target.address, Some(id));
         result
     }
 
@@ -116,7 +116,7 @@ impl BootstrapNodes {
     pub(super) async fn silent_targets(&self) -> Vec<Target> {
         let mut targets = self.targets().await;
         let ids = self.ids.lock();
-        let id_at = |target: &Target| *ids.get(&target.index)?.get(&target.socket)?;
+        let id_at = |target: &Target| *ids.get(&target.index)?.get(&target.address)?;
         targets.retain(|target| id_at(target).is_none());
         targets
     }
@@ -145,7 +145,7 @@ fn nodes_of_name(ids: &Ids) -> Vec<Option<NodeId>> {
     for is_ipv4 in [true, false] {
         let family = ids
             .iter()
-            .filter(|(socket, _)| socket.is_ipv4() == is_ipv4)
+            .filter(|(address, _)| address.sockets()[0].is_ipv4() == is_ipv4)
             .map(|(_, &id)| id);
         if family.clone().any(|id| id.is_some()) {
             nodes.extend(family);

@@ -81,7 +81,7 @@ pub(super) async fn check_for_partition(nodes: &BootstrapNodes) {
     let Some(index) = environment.random_below(targets.len() as u64) else {
         return;
     };
-    ask(nodes, targets[index as usize]).await;
+    ask(nodes, targets[index as usize].clone()).await;
 }
 
 /// Joins through a bootstrap node if it belongs to another partition. Returns whether it has answered.

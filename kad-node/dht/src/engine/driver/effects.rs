@@ -12,7 +12,7 @@ use kad_core::{
     UnixTime, Verdict,
 };
 use kad_net::quic::NodeAddress;
-use kad_net::{Reply as _, Transport};
+use kad_net::{Reply as _, Transport, WireAddress as _};
 use kad_store::Store;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
@@ -48,9 +48,18 @@ impl Driver {
         let rpc = self.parts.rpc.clone();
         let completions = self.completions.clone();
         let client_mode = self.parts.machine.is_client();
+        let needs_host = to.address.locator().is_some() && self.parts.machine.needs_hosts();
         let known = self.parts.machine.table().get(to.id);
         let is_proven = known.is_some_and(|entry| *entry.contact == to);
         let exchange = async move {
+            // An open network gives no replica to a relayed peer.
+            if needs_host && let Err(failure) = Box::pin(rpc.check_host(&to)).await {
+                let _ = completions
+                    .send(Completion::Request(id, Err(failure)))
+                    .await;
+                return;
+            }
+
             let (reporter, mut progress) = watch::channel(false);
             let report = |sent| {
                 reporter.send_replace(sent);

@@ -30,7 +30,7 @@ impl Providers<'_> {
     /// If the provider is this node, in server mode, the announcement includes its address, as seen
     /// by a few contacts. It has no address if none is known, or if it does not fit beside the
     /// [`payload`](Put::payload). The node updates the address of a leased announcement whenever it
-    /// changes.
+    /// changes. On an adapter, it is the address of the application, also in client mode.
     pub fn announce(self, key: Key) -> Put<Announcement> {
         self.write(key, Some(Bytes::new()))
     }
