@@ -33,6 +33,7 @@ jobs:
           - connections
           - nat-speed
           - backends
+          - adapters
           - speed
           - fuzz
           - portability

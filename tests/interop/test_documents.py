@@ -36,8 +36,9 @@ WITH_LINKS = [
 ]
 
 # tests/netns/test_members.py runs the blocks that are marked with a machine of docs/apps/members.md, or `source`;
-# tests/packages/test_service.py runs them with `package`, and tests/browser with `browser`.
-MARKS = ["run", "project", "server", "home", "office", "survivor", "source", "package", "browser"]
+# tests/packages/test_service.py runs them with `package`, and tests/browser with `browser`. The blocks with `adapter` need
+# several terminals, and tests/adapters/tests/examples.rs has their steps.
+MARKS = ["run", "project", "server", "home", "office", "survivor", "source", "package", "browser", "adapter"]
 
 # Cargo needs the real home directory, which the fixtures hide.
 HOME = str(Path.home())
@@ -97,6 +98,8 @@ def test_each_rust_block_is_a_doctest_or_an_example_that_the_page_starts(name: s
     for info, body in code_blocks(name):
         if info == "rust":
             assert f'include_str!("../../../{name}")' in doctests
+        elif info == "rust,ignore":
+            assert any(path.read_text().endswith(body) for path in ROOT.glob("tests/adapters/src/bin/*.rs"))
         elif info.startswith("rust"):
             assert body in examples, f"this block is not run, and differs from every example:\n{body}"
             assert f"{examples[body]} run " in script
