@@ -36,8 +36,8 @@ WITH_LINKS = [
 ]
 
 # tests/netns/test_members.py runs the blocks that are marked with a machine of docs/apps/members.md, or `source`;
-# tests/packages/test_service.py runs them with `package`, and tests/browser with `browser`. The blocks with `adapter` need
-# several terminals, and tests/adapters/tests/examples.rs has their steps.
+# tests/packages/test_service.py runs them with `package`, and tests/browser with `browser`. The blocks with `adapter`
+# need several terminals, and tests/adapters/tests/examples.rs has their steps.
 MARKS = ["run", "project", "server", "home", "office", "survivor", "source", "package", "browser", "adapter"]
 
 # Cargo needs the real home directory, which the fixtures hide.

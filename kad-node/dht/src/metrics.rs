@@ -87,10 +87,10 @@ impl Metrics {
 
         #[rustfmt::skip]
         let values = [
-            ("kad_storage_used_bytes", "Bytes that count against --max-storage", number(storage.counted_bytes)),
+            ("kad_storage_used_bytes", "Bytes that count against the limit of the store", number(storage.counted_bytes)),
             ("kad_storage_leased_bytes", "The used bytes that are leased", number(storage.leased_bytes)),
             ("kad_storage_waiting_bytes", "The used bytes that wait for deletion", number(storage.expired_bytes)),
-            ("kad_storage_limit_bytes", "The value of --max-storage", number(storage.max_bytes)),
+            ("kad_storage_limit_bytes", "The limit of the store", number(storage.max_bytes)),
             ("kad_storage_disk_bytes", "Size of the store on its disk", number(storage.disk_bytes)),
             ("kad_server_mode", "Whether the node is in server mode", flag(!node.is_client())),
             ("kad_contacts", "Contacts in the routing table", Some(core.contacts as f64)),
