@@ -106,8 +106,8 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Returns the keys of [`Table::Bodies`] whose values the backend has found missing, and forgets
-    /// them. The store calls it whenever it has read all entries, and [checks](crate::Store::check_damage)
-    /// those records. Must not block. The default is none.
+    /// them. The store calls it often, and [checks](crate::Store::check_damage) those records.
+    /// Must not block. The default is none.
     fn take_lost_bodies(&self) -> Vec<Bytes> {
         Vec::new()
     }
@@ -152,7 +152,7 @@ pub enum Table {
     /// values are empty.
     ByDue,
     /// The state of the node that is not a record, such as the position of the
-    /// [scrub](crate::Store::scrub). Each key begins with a name for its purpose.
+    /// [scrub](crate::Store::scrub), and an index of the pairs by name. Each key begins with a name for its purpose.
     Meta,
 }
 

@@ -14,10 +14,10 @@ pub enum StoreError {
         /// The store.
         path: PathBuf,
     },
-    /// The file is not a record store. It was not changed.
+    /// The file or directory is not a record store. It was not changed.
     #[error("{path} is not a record store; it was left as it is", path = .path.display())]
     Foreign {
-        /// The file.
+        /// Its path.
         path: PathBuf,
     },
     /// The store is older than the first format that can be migrated. It was not changed.
@@ -34,7 +34,7 @@ pub enum StoreError {
         /// The format that this release writes.
         supported: u64,
     },
-    /// The embedded store has large records, but its database file is missing or empty. Nothing was
+    /// The embedded store has large records, but its database is missing or empty. Nothing was
     /// changed.
     #[error(
         "half of the store is missing: {directory} has no database; restore {database}, or move \
@@ -43,7 +43,7 @@ pub enum StoreError {
         directory = .directory.display(),
     )]
     MissingDatabase {
-        /// The missing file.
+        /// The missing database.
         database: PathBuf,
         /// The directory of the large records.
         directory: PathBuf,
@@ -57,7 +57,7 @@ pub enum StoreError {
         directory = .directory.display(),
     )]
     MissingBodies {
-        /// The database file.
+        /// The database.
         database: PathBuf,
         /// The missing directory.
         directory: PathBuf,
@@ -73,7 +73,7 @@ pub enum StoreError {
         directory = .directory.display(),
     )]
     ForeignBodies {
-        /// The database file.
+        /// The database.
         database: PathBuf,
         /// The directory of the large records.
         directory: PathBuf,

@@ -83,6 +83,8 @@ pub mod backend;
 pub mod conformance;
 mod copy;
 mod deadlines;
+#[cfg(feature = "redb")]
+mod embedded;
 mod error;
 mod format;
 mod identity;
@@ -90,6 +92,7 @@ mod index;
 mod layout;
 mod memory;
 mod meta;
+mod names;
 #[cfg(feature = "s3")]
 pub mod objects;
 mod overflows;
@@ -98,8 +101,6 @@ mod ownership;
 pub mod postgres;
 mod reader;
 mod record;
-#[cfg(feature = "redb")]
-pub mod redb;
 mod scan;
 pub mod store;
 mod tables;
@@ -109,6 +110,8 @@ pub use self::backend::Blocking;
 pub use self::backend::{AsyncBackend, Backend, Change, Commit, Pair, Table};
 pub use self::copy::{Copied, copy};
 pub use self::deadlines::{CallMonitor, Deadlines};
+#[cfg(feature = "redb")]
+pub use self::embedded::{RedbBackend, RedbConfig};
 pub use self::error::StoreError;
 pub use self::identity::Identity;
 pub use self::memory::MemoryBackend;
@@ -118,8 +121,6 @@ pub use self::reader::{EntryPage, Reader};
 pub use self::record::{
     DiskBudget, Entry, Limits, MIN_COUNTED_BYTES, Put, RETAINED_TTL, Refusals, StoredRecord, Usage,
 };
-#[cfg(feature = "redb")]
-pub use self::redb::{RedbBackend, RedbConfig};
 pub use self::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Page, Scan};
 pub use self::store::{MAX_BATCH_BYTES, MAX_BATCH_SLOTS, Prefetch, SCRUB_PERIOD, Scrubbed, Store};
 pub use bytes::Bytes;

@@ -19,7 +19,7 @@ pub(crate) type MetaChanges = BTreeMap<Bytes, Option<Bytes>>;
 /// [`Store::update_meta`](crate::Store::update_meta) and
 /// [`Reader::read_meta`](crate::Reader::read_meta).
 ///
-/// Each key begins with a name for its purpose; the store itself uses `scrub` and `identity/`. Rows
+/// Each key begins with a name for its purpose; the store itself uses `scrub`, `identity/` and the byte 0xff. Rows
 /// neither expire nor count towards the [`Limits`](crate::Limits), so peers must not be able to add
 /// rows.
 pub struct Meta<'a> {

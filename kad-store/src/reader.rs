@@ -1,5 +1,6 @@
 //! Reading a store from any thread, while it is written.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub(crate) struct Shared {
     /// The hashes of all records.
     pub(crate) index: RwLock<Index>,
     pub(crate) overflows: RwLock<Overflows>,
+    /// The pairs that the index of names lacks, because they were damaged when it was built.
+    pub(crate) unnamed: RwLock<BTreeSet<Key>>,
     /// Whether the store may refuse a new record for lack of space, as of its last flush.
     pub(crate) is_full: AtomicBool,
     /// [`Limits::max_subkeys`](crate::Limits::max_subkeys).
@@ -297,7 +300,7 @@ pub(crate) fn damaged(slot: &Slot) -> StoreError {
 }
 
 impl Shared {
-    fn tables(&self) -> Result<Tables, StoreError> {
+    pub(crate) fn tables(&self) -> Result<Tables, StoreError> {
         let tables = self.tables.read();
         tables.clone().ok_or(StoreError::Closed)
     }

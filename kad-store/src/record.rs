@@ -272,8 +272,8 @@ impl Entry {
     }
 }
 
-/// Each record counts as at least 2 KiB, which is what a small record takes in the file of redb. So
-/// [`Limits::max_bytes`] also bounds the number of records. Only the tombstones of a cluster, which
+/// Each record counts as at least 2 KiB, so that [`Limits::max_bytes`] also bounds the number of records,
+/// and the memory of their index. Only the tombstones of a cluster, which
 /// are kept for good, count with the size of their rows: 321 bytes and the key.
 pub const MIN_COUNTED_BYTES: u64 = 2048;
 

@@ -21,6 +21,7 @@ mod damage;
 mod leases;
 mod markers;
 mod mend;
+mod names;
 mod prefetch;
 mod recovery;
 mod retention;
@@ -52,6 +53,7 @@ use crate::format::{self, FORMAT, FORMAT_KEY, MIGRATIONS, migrate};
 use crate::identity::check_format;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
 use crate::meta::{MetaChanges, RowCache};
+use crate::names::COMPLETE_KEY;
 use crate::ownership::Ownership;
 use crate::reader::Shared;
 use crate::scan::LAST_SLOT;
@@ -110,6 +112,9 @@ pub struct Store {
     meta: MetaChanges,
     /// The records in `changes` that expire, by expiry.
     by_expiry: BTreeSet<(UnixTime, Slot)>,
+    /// The time before which the index by expiry had no row when it was last read. An LSM engine would
+    /// step over all rows that were removed before that time.
+    expired_until: UnixTime,
     /// Bytes of the records in `changes`.
     bytes: usize,
     /// The slots of a failed commit, with their previous metadata. The commit may have been applied
@@ -177,6 +182,7 @@ impl Store {
             tables: RwLock::new(Some(tables.clone())),
             index: RwLock::default(),
             overflows: RwLock::default(),
+            unnamed: RwLock::default(),
             is_full: AtomicBool::new(false),
             max_subkeys: limits.max_subkeys,
         };
@@ -193,6 +199,7 @@ impl Store {
             changes: BTreeMap::new(),
             meta: MetaChanges::new(),
             by_expiry: BTreeSet::new(),
+            expired_until: UnixTime::default(),
             bytes: 0,
             uncertain: BTreeMap::new(),
             prefetched: Prefetched::default(),
@@ -317,9 +324,11 @@ impl Store {
             expired.extend(entry.map(|entry| (*slot, entry)));
         }
 
-        let committed = self
-            .tables
-            .by_time(Table::ByExpiry, UnixTime::default(), now, limit);
+        let first = self
+            .expired_until
+            .min(self.first_expiry().unwrap_or(now))
+            .min(now);
+        let committed = self.tables.by_time(Table::ByExpiry, first, now, limit);
         let committed: Vec<(UnixTime, Slot)> = committed
             .filter(|item| {
                 !item
@@ -328,6 +337,8 @@ impl Store {
             })
             .take(limit)
             .collect::<Result<_, _>>()?;
+
+        self.expired_until = committed.first().map_or(now, |(time, _)| *time);
 
         let slots: Vec<Slot> = committed.iter().map(|(_, slot)| *slot).collect();
         let mut orphans = Vec::new();
@@ -365,9 +376,10 @@ impl Store {
         if records_format {
             self.meta
                 .insert(FORMAT_KEY.into(), Some(FORMAT.to_string().into()));
+            self.meta.insert(COMPLETE_KEY.into(), Some(Bytes::new()));
         }
         let committed = if self.has_changes() {
-            self.commit(&self.to_commit())
+            self.to_commit().and_then(|changes| self.commit(&changes))
         } else {
             Ok(())
         };
@@ -495,8 +507,9 @@ impl Store {
     }
 
     /// Translates the current batch into changes to the backend's tables.
-    fn to_commit(&self) -> Vec<Change> {
-        let mut all = Vec::with_capacity(4 * self.changes.len());
+    fn to_commit(&self) -> Result<Vec<Change>, StoreError> {
+        let mut all = self.changes_of_names()?;
+        all.reserve(4 * self.changes.len());
         for (slot, changed) in &self.changes {
             let key = slot_to_bytes(slot);
             let before = changed.before;
@@ -542,7 +555,7 @@ impl Store {
             value,
         };
         all.extend(self.meta.clone().into_iter().map(row));
-        all
+        Ok(all)
     }
 
     fn has_changes(&self) -> bool {

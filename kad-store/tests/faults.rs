@@ -75,7 +75,7 @@ fn assert_consistent(store: &Store, database: &Remote, records: u64) {
     };
     assert_eq!(state(store), state(&fresh));
     let mut rows = rows(database);
-    rows.retain(|row| row.key != "identity/format");
+    rows.retain(|row| row.table != Table::Meta);
     assert_eq!(
         (store.usage().records, rows.len() as u64),
         (records, 3 * records)

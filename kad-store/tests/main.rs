@@ -5,13 +5,14 @@ mod calls;
 mod conformance;
 #[cfg(feature = "redb")]
 mod damage;
+#[cfg(feature = "redb")]
+mod embedded;
 mod faults;
 mod flood;
 #[cfg(all(unix, feature = "redb"))]
 mod kill;
 mod model;
+mod names;
 mod pages;
-#[cfg(feature = "redb")]
-mod redb;
 mod scale;
 mod store;

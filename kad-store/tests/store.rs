@@ -1,5 +1,5 @@
 //! The rules that a store keeps: which record stays, which quotas apply, what a flush does. Each of
-//! them is tested in memory and in redb; where a test opens its store again, it was dropped without
+//! them is tested in memory and on disk; where a test opens its store again, it was dropped without
 //! a flush, as by a crash.
 
 mod expiry;

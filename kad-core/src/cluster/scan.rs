@@ -3,12 +3,14 @@
 //! A scan only decides whom to ask, and whether the answers are enough. Its driver sends each [`Round`]
 //! as an application's request, and answers the requests of peers from its store.
 
+mod position;
 mod visit;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::fmt;
 
+pub use self::position::Position;
 pub use self::visit::{PAGE_SIZE, Page, Visit};
 use super::RosterStatus;
 use crate::record::ReplicaClass;
@@ -33,8 +35,8 @@ pub struct Round {
     pub machines: Vec<NodeId>,
     /// What they do.
     pub visit: Visit,
-    /// The key after which their pages begin.
-    pub after: Key,
+    /// The position after which their pages begin.
+    pub after: Position,
 }
 
 /// The page of each machine of a [`Round`]; `None` if its request has failed.
@@ -66,8 +68,8 @@ impl core::error::Error for Unanswered {}
 pub struct Machines<A> {
     /// `None` in a private network, where only the machines that can be found count.
     roster: Option<RosterStatus<A>>,
-    /// The machines that have answered each request, and the last key that their pages have covered.
-    positions: BTreeMap<NodeId, Key>,
+    /// The machines that have answered each request, and the last position that their pages have covered.
+    positions: BTreeMap<NodeId, Position>,
     /// Their number, with the machines that are absent or have failed.
     count: usize,
 }
@@ -82,7 +84,7 @@ impl<A> Machines<A> {
         let answering = probed.iter().filter(|(_, has_answered)| *has_answered);
         Self {
             count: probed.len() + absent.count(),
-            positions: answering.map(|&(id, _)| (id, Page::START)).collect(),
+            positions: answering.map(|&(id, _)| (id, Position::START)).collect(),
             roster,
         }
     }
@@ -129,7 +131,7 @@ impl<A> Machines<A> {
         Round {
             machines: self.positions.keys().copied().collect(),
             visit,
-            after: Page::START,
+            after: Position::START,
         }
     }
 
@@ -146,13 +148,15 @@ impl<A> Machines<A> {
     }
 }
 
-/// The union of the keys that a [`Visit`] names on all machines, in ascending order.
+/// The union of the keys that a [`Visit`] names on all machines, in the order of their positions.
 #[derive(Debug)]
 pub struct KeyScan<A> {
     pub(super) machines: Machines<A>,
     visit: Visit,
     /// Keys that were named and not returned yet: at most one page of each machine.
-    pending: BTreeSet<Key>,
+    pending: BTreeMap<Position, Key>,
+    /// The pairs that a list has returned as damaged, and that other machines name again later.
+    unnamed: BTreeSet<Key>,
 }
 
 impl<A> KeyScan<A> {
@@ -161,7 +165,8 @@ impl<A> KeyScan<A> {
         Self {
             machines,
             visit,
-            pending: BTreeSet::new(),
+            pending: BTreeMap::new(),
+            unnamed: BTreeSet::new(),
         }
     }
 
@@ -174,14 +179,26 @@ impl<A> KeyScan<A> {
 
         // No machine can name a key again that all of them have passed.
         let positions = &self.machines.positions;
-        let covered = positions.values().copied().min().unwrap_or(Page::END);
-        let ready = self.pending.extract_if(..=covered, |_| true);
-        let keys = Vec::from_iter(ready.take(BATCH_KEYS));
-        if !keys.is_empty() || covered == Page::END {
+        let covered = positions.values().min().cloned().unwrap_or(Position::END);
+        let is_list = matches!(self.visit, Visit::List { .. });
+        let mut keys = Vec::new();
+        while keys.len() < BATCH_KEYS
+            && let Some(first) = self.pending.first_entry()
+            && *first.key() <= covered
+        {
+            let (position, key) = first.remove_entry();
+            if is_list && position.key().is_some() {
+                self.unnamed.insert(key);
+            } else if self.unnamed.remove(&key) {
+                continue;
+            }
+            keys.push(key);
+        }
+        if !keys.is_empty() || covered == Position::END {
             return Ok(Step::Ready(keys));
         }
 
-        let behind = positions.iter().filter(|&(_, &last)| last == covered);
+        let behind = positions.iter().filter(|(_, last)| **last == covered);
         Ok(Step::Ask(Round {
             machines: behind.map(|(&id, _)| id).collect(),
             visit: self.visit.clone(),
@@ -193,14 +210,14 @@ impl<A> KeyScan<A> {
     pub fn on_answers(&mut self, answers: Answers) {
         for (id, page) in self.machines.on_answers(answers) {
             self.machines.positions.insert(id, page.last);
-            self.pending.extend(page.keys);
+            self.pending.extend(page.pairs);
         }
     }
 
     /// Begins again at the first key, without the machines that have failed.
     pub(super) fn restart(&mut self) {
         for position in self.machines.positions.values_mut() {
-            *position = Page::START;
+            *position = Position::START;
         }
     }
 }

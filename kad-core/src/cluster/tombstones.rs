@@ -133,7 +133,7 @@ impl<A> TombstoneDrop<A> {
     /// Each key once for each machine that names it.
     fn named_keys(&mut self, answers: Answers) -> Vec<Key> {
         let pages = self.scan.machines.on_answers(answers).into_iter();
-        pages.flat_map(|(_, page)| page.keys).collect()
+        pages.flat_map(|(_, page)| page.into_keys()).collect()
     }
 
     const fn needs_another_pass(&self) -> bool {

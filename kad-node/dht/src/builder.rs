@@ -356,7 +356,7 @@ impl Builder {
         self
     }
 
-    /// A directory for the identity, the records (redb) and the contacts, which is created if
+    /// A directory for the identity, the records and the contacts, which is created if
     /// necessary. Default: all of them are in memory.
     ///
     /// A directory that has been used needs its store, also a [custom](Self::store) one: see

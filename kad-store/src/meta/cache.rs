@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::MetaChanges;
-use crate::{Change, Table};
+use crate::{Change, Table, names};
 
 /// A full cache is emptied. The limit is far above the rows of the writes in flight.
 const MAX_ROWS: usize = 8192;
@@ -21,7 +21,11 @@ pub(crate) struct RowCache(Mutex<MetaChanges>);
 
 impl RowCache {
     pub(crate) fn on_commit(&self, changes: &[Change]) {
-        for change in changes.iter().filter(|change| change.table == Table::Meta) {
+        // The writer never reads the index of names.
+        let is_cached = |change: &&Change| {
+            change.table == Table::Meta && !change.key.starts_with(names::PREFIX)
+        };
+        for change in changes.iter().filter(is_cached) {
             self.insert(&change.key, change.value.as_deref());
         }
     }

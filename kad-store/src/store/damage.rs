@@ -19,6 +19,7 @@ use kad_core::record::Slot;
 use kad_core::{Duration, Kind, UnixTime, Verdict};
 
 use super::Store;
+use crate::layout::slot_from_bytes;
 use crate::tables::SlotContent;
 use crate::{Entry, MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Put, StoreError};
 
@@ -51,6 +52,7 @@ impl Store {
     /// As for [`flush`](Self::flush). The next call checks the same records.
     pub fn check_damage(&mut self) -> Result<Vec<Slot>, StoreError> {
         self.recover()?;
+        self.suspect_lost_bodies();
         let now = self.totals.now();
         if self.next_damage_check().is_none_or(|due| due > now) {
             return Ok(Vec::new());
@@ -87,6 +89,14 @@ impl Store {
             self.pause_recheck(FIRST_PAUSE);
         }
         Ok(flagged)
+    }
+
+    /// Takes the records whose bodies the backend has found missing for suspects.
+    pub(super) fn suspect_lost_bodies(&self) {
+        let lost = self.tables.backend.take_lost_bodies();
+        let mut lost = Vec::from_iter(lost.iter().filter_map(|key| slot_from_bytes(key).ok()));
+        lost.retain(|slot| !self.shared.index().damaged.contains(slot));
+        self.tables.findings.suspects.lock().extend(lost);
     }
 
     /// Reads the first of these records, and flags those that are damaged. Returns the number of

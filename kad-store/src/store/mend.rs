@@ -254,7 +254,7 @@ impl Store {
         Ok(())
     }
 
-    fn commit_pages(&mut self, changes: &[Change]) -> Result<(), StoreError> {
+    pub(super) fn commit_pages(&mut self, changes: &[Change]) -> Result<(), StoreError> {
         for page in changes.chunks(MAX_PAGE_RECORDS) {
             self.ownership.commit(page)?;
         }

@@ -16,7 +16,6 @@ use super::mend::Audit;
 use super::totals::Totals;
 use crate::identity::check_format;
 use crate::index::Index;
-use crate::layout::slot_from_bytes;
 use crate::ownership::Ownership;
 use crate::tables::all_keys;
 use crate::{Backend, Change, Limits, MAX_PAGE_RECORDS, StoreError, Table};
@@ -152,20 +151,16 @@ impl Store {
             self.mend(&audit)?;
             (index, totals, _) = self.read_entries()?;
         }
+        self.complete_names()?;
 
-        let lost = self.tables.backend.take_lost_bodies();
-        let lost = lost.iter().filter_map(|key| slot_from_bytes(key).ok());
         let findings = &self.tables.findings;
-        findings
-            .suspects
-            .lock()
-            .extend(lost.filter(|slot| !index.damaged.contains(slot)));
         findings.has_damaged_rows.store(false, Ordering::Relaxed);
 
         index.set_clock(self.shared.index_mut().clock());
         // Swap instead of assigning, so that the old index is freed after the lock is released.
         std::mem::swap(&mut *self.shared.index_mut(), &mut index);
         self.totals = totals;
+        self.suspect_lost_bodies();
         Ok(())
     }
 

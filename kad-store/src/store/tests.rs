@@ -94,11 +94,12 @@ fn unchanged_records_are_not_written() {
     store.put(put(&record)).unwrap();
     store.flush().unwrap();
     assert_eq!(store.put(put(&record)).unwrap(), Verdict::Unchanged);
-    assert!(store.to_commit().is_empty());
+    assert!(store.to_commit().unwrap().is_empty());
     let own = Put::leased(&record, NOW);
     store.put(own).unwrap();
     let tables: Vec<Table> = store
         .to_commit()
+        .unwrap()
         .iter()
         .map(|change| change.table)
         .collect();

@@ -1,11 +1,13 @@
 //! The files of the embedded store are damaged, deleted, or away for a while.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[cfg(unix)]
 use kad_core::ErrorChain;
+use kad_core::cluster::scan::Position;
 use kad_store::{RedbBackend, RedbConfig};
+use kad_test_support::files::{copy_directory, files_below, flip_below, remove_directory};
 use kad_test_support::noise;
 use tempfile::TempDir;
 
@@ -30,7 +32,7 @@ impl Files {
             }
         };
         let files = Self {
-            folder: tempfile::tempdir().unwrap(),
+            folder: new_folder(),
             records: (0..count).map(record).collect(),
         };
         let mut store = files.open().unwrap();
@@ -57,21 +59,34 @@ impl Files {
         Ok(store)
     }
 
-    /// A copy whose database has these bytes.
-    fn with_database(&self, bytes: &[u8]) -> Self {
+    /// The files of the database, relative to the folder, with their bytes.
+    fn database(&self) -> Vec<(PathBuf, Vec<u8>)> {
+        let read = |file: PathBuf| {
+            let name = file.strip_prefix(self.folder.path()).unwrap().to_owned();
+            (name, fs::read(file).unwrap())
+        };
+        files_below(&self.path("records"))
+            .into_iter()
+            .map(read)
+            .collect()
+    }
+
+    fn copy(&self) -> Self {
         let copy = Self {
-            folder: tempfile::tempdir().unwrap(),
+            folder: new_folder(),
             records: self.records.clone(),
         };
-        fs::write(copy.path("records"), bytes).unwrap();
-        fs::create_dir(copy.path("records.bodies")).unwrap();
-        for file in fs::read_dir(self.path("records.bodies")).unwrap() {
-            let file = file.unwrap();
-            fs::copy(
-                file.path(),
-                copy.path("records.bodies").join(file.file_name()),
-            )
-            .unwrap();
+        copy_directory(self.folder.path(), copy.folder.path());
+        copy
+    }
+
+    /// A copy in which one file has these bytes, or is missing.
+    fn with_file(&self, name: &Path, bytes: Option<&[u8]>) -> Self {
+        let copy = self.copy();
+        let file = copy.folder.path().join(name);
+        match bytes {
+            Some(bytes) => fs::write(file, bytes).unwrap(),
+            None => fs::remove_file(file).unwrap(),
         }
         copy
     }
@@ -122,17 +137,36 @@ impl Files {
         }
         let due = store.reader().scan(&Scan::all(1024).due_by(NOW)).unwrap();
         assert_eq!(due.records.len(), self.records.len() / 2);
+        let listed = store.reader().names(b"", &Position::START, 1024).unwrap();
+        let pairs = self
+            .records
+            .iter()
+            .filter(|it| it.kind() == kad_core::Kind::KeyValue);
+        assert_eq!(listed.pairs.len(), pairs.count());
         unreadable
     }
+}
+
+/// In memory, the syncs of many copies take no time.
+fn new_folder() -> TempDir {
+    tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .unwrap()
+}
+
+/// Whether a file has no copy: it has the node's own state, or describes the whole database.
+fn is_essential(name: &Path) -> bool {
+    !(1..=3).any(|tree| name.starts_with(format!("records/keyspaces/{tree}")))
 }
 
 const fn is_leased(number: usize) -> bool {
     number.is_multiple_of(2)
 }
 
-/// The offsets at which a file has the key of a record, which begins each of its rows.
+/// The offsets at which a file has the key of a record, which begins each of its rows. Neighbouring rows
+/// may share its first bytes.
 fn rows_of(record: &Record, file: &[u8]) -> Vec<usize> {
-    let key = record.key().to_bytes();
+    let key = &record.key().to_bytes()[2..];
     let offsets = file.windows(key.len()).enumerate();
     Vec::from_iter(offsets.filter_map(|(offset, bytes)| (bytes == key).then_some(offset)))
 }
@@ -140,42 +174,88 @@ fn rows_of(record: &Record, file: &[u8]) -> Vec<usize> {
 #[test]
 fn a_zeroed_page_costs_only_the_bodies_on_it_or_the_store_is_refused() {
     let files = Files::with_records(160);
-    let intact = fs::read(files.path("records")).unwrap();
     let mut salvaged = 0;
-    let mut refused = 0;
-    for (number, page) in intact.chunks(PAGE_BYTES).enumerate() {
-        if page.iter().all(|byte| *byte == 0) {
-            continue;
-        }
-        let mut bytes = intact.clone();
-        bytes[number * PAGE_BYTES..][..PAGE_BYTES].fill(0);
-        let copy = files.with_database(&bytes);
-        eprintln!("page {number}");
+    for (name, intact) in files.database() {
+        for start in (0..intact.len()).step_by(PAGE_BYTES) {
+            let mut bytes = intact.clone();
+            let end = intact.len().min(start + PAGE_BYTES);
+            bytes[start..end].fill(0);
+            let copy = files.with_file(&name, Some(&bytes));
+            eprintln!("{} at {start}", name.display());
 
-        let Ok(store) = copy.open() else {
-            refused += 1;
-            continue;
-        };
-        copy.assert_heals(store);
-        salvaged += usize::from(copy.path("records.damaged-1").exists());
+            let Ok(store) = copy.open() else {
+                assert!(is_essential(&name));
+                continue;
+            };
+            let restored = copy.assert_heals(store);
+            // The end of a table file describes all its blocks.
+            let is_among_rows = end + 4 * PAGE_BYTES < intact.len();
+            assert!(!is_among_rows || restored <= 30, "{restored}");
+            salvaged += usize::from(copy.path("records.damaged-1").exists());
+        }
     }
-    // Only the header, the lists of tables and of free pages, and the node's own state have no copy.
-    assert!(salvaged >= 20 && refused <= 8, "{salvaged}, {refused}");
+    assert!(salvaged >= 20, "{salvaged}");
+}
+
+#[test]
+fn a_missing_or_changed_file_loses_no_lease_and_no_other_file() {
+    let files = Files::with_records(20);
+    let tables = |folder: &Path| {
+        let mut files = files_below(folder);
+        files.retain(|file| file.parent().unwrap().ends_with("tables"));
+        Vec::from_iter(files.iter().map(|file| fs::read(file).unwrap()))
+    };
+    for (name, intact) in files.database() {
+        let is_table = name.parent().unwrap().ends_with("tables");
+        let flips = (0..intact.len())
+            .step_by(11)
+            .filter(|_| !is_table)
+            .map(|offset| {
+                let mut bytes = intact.clone();
+                bytes[offset] ^= 1;
+                Some(bytes)
+            });
+        for bytes in flips.take(4).chain([None]) {
+            let copy = files.with_file(&name, bytes.as_deref());
+            eprintln!("{}: {bytes:?}", name.display());
+            let before = tables(copy.folder.path());
+            let opened = copy.open();
+            let after = tables(copy.folder.path());
+            assert!(before.iter().all(|table| after.contains(table)));
+            match opened {
+                Ok(store) => drop(copy.assert_heals(store)),
+                Err(_) => assert!(is_essential(&name)),
+            }
+        }
+    }
 }
 
 #[test]
 fn a_flipped_bit_in_the_key_of_any_row_loses_no_lease() {
     let files = Files::with_records(80);
-    let intact = fs::read(files.path("records")).unwrap();
-    for (number, record) in files.records.iter().enumerate().take(10) {
-        for offset in rows_of(record, &intact) {
-            // The first bytes break the order of the rows, and the others do not.
-            let mut bytes = intact.clone();
-            bytes[offset + [0, 1, 7, 20, 32][number % 5]] ^= 0x80 >> (number % 3);
-            let copy = files.with_database(&bytes);
-            eprintln!("record {number} at {offset}");
-            copy.assert_heals(copy.open().unwrap());
+    let mut flips = 0;
+    for (name, intact) in files.database() {
+        for (number, record) in files.records.iter().enumerate().take(10) {
+            for offset in rows_of(record, &intact) {
+                let mut bytes = intact.clone();
+                bytes[offset + [0, 1, 7, 20, 29][number % 5]] ^= 0x80 >> (number % 3);
+                let copy = files.with_file(&name, Some(&bytes));
+                eprintln!("record {number} in {} at {offset}", name.display());
+                copy.assert_heals(copy.open().unwrap());
+                flips += 1;
+            }
         }
+    }
+    assert!(flips >= 30, "{flips}");
+}
+
+#[test]
+fn a_flipped_bit_in_a_value_costs_only_its_record() {
+    let files = Files::with_records(80);
+    for record in &files.records[1..9] {
+        let copy = files.copy();
+        assert_eq!(flip_below(copy.folder.path(), &record.value()), 1);
+        assert_eq!(copy.assert_heals(copy.open().unwrap()), 1);
     }
 }
 
@@ -234,7 +314,7 @@ fn a_database_that_is_deleted_while_it_is_open_is_written_again() {
         let files = Files::with_records(20);
         let mut store = files.open().unwrap();
         store.maintain().unwrap();
-        fs::remove_file(files.path("records")).unwrap();
+        remove_directory(&files.path("records"));
 
         assert!(store.needs_maintenance());
         trigger(&mut store);
@@ -246,25 +326,22 @@ fn a_database_that_is_deleted_while_it_is_open_is_written_again() {
 
 #[test]
 #[cfg(unix)]
-fn a_database_that_is_truncated_while_it_is_open_acknowledges_nothing_and_hides_no_loss() {
-    for tenths in [0, 3, 9] {
-        let files = Files::with_records(600);
+fn a_journal_that_is_deleted_or_truncated_while_it_is_open_loses_nothing_in_a_crash() {
+    for is_deleted in [true, false] {
+        let files = Files::with_records(20);
         let mut store = files.open().unwrap();
-        store.maintain().unwrap();
-        let file = fs::File::options().write(true).open(files.path("records"));
-        let file = file.unwrap();
-        let length = file.metadata().unwrap().len();
-        file.set_len(length * tenths / 10).unwrap();
-
-        assert!(store.needs_maintenance());
-        let record = pair(1, "new", 0, Some(b"value"), HOUR);
-        let put = store.put(Put::sent_by(&record, PEER));
-        let error = put.and_then(|_| store.flush()).unwrap_err();
-        assert!(ErrorChain(&error).to_string().contains("truncated"));
-        drop(store);
-        if let Ok(store) = files.open() {
-            files.assert_heals(store);
+        let added = ["one", "two"].map(|key| pair(1, key, 0, Some(b"value"), HOUR));
+        commit(&mut store, Put::sent_by(&added[0], PEER));
+        if is_deleted {
+            fs::remove_file(files.path("records/0.jnl")).unwrap();
+        } else {
+            fs::write(files.path("records/0.jnl"), "").unwrap();
         }
+        commit(&mut store, Put::sent_by(&added[1], PEER));
+
+        let mut crashed = files.copy();
+        crashed.records.extend(added);
+        assert_eq!(crashed.count_unreadable(&crashed.open().unwrap()), 0);
     }
 }
 
@@ -282,6 +359,7 @@ fn nothing_is_acknowledged_while_another_file_has_the_name_of_the_database() {
     assert_eq!(files.count_unreadable(&store), 0);
     assert_eq!(fs::read(files.path("records")).unwrap(), b"a backup");
 
+    fs::remove_file(files.path("records")).unwrap();
     fs::rename(files.path("away"), files.path("records")).unwrap();
     assert_eq!(files.assert_heals(store), 0);
 }

@@ -1,6 +1,6 @@
 //! What a put, a flush, a get and a page cost, in both backends.
 //!
-//! The file of redb lies where temporary files do: set `TMPDIR` to measure another disk.
+//! The embedded store lies where temporary files do: set `TMPDIR` to measure another disk.
 #![allow(missing_docs, reason = "criterion's macros make public functions")]
 
 use std::hint::black_box;
@@ -90,7 +90,7 @@ fn stores(criterion: &mut Criterion) {
     let path = folder.path().join("records.redb");
     let backend = kad_store::RedbBackend::open(path, &Default::default()).unwrap();
     let store = Store::open(backend, limits).unwrap();
-    measure(criterion, "redb", filled(store));
+    measure(criterion, "embedded", filled(store));
 }
 
 criterion_group!(benches, stores);

@@ -4,7 +4,6 @@
 //! Tests of disks and of the threads that call a database run in real time.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
@@ -18,6 +17,7 @@ use kad_node::{AppNode, testing};
 use kad_store::{
     Backend, Limits, MemoryBackend, RedbBackend, RedbConfig, SCRUB_PERIOD, Store, StoreError, Table,
 };
+use kad_test_support::files::flip_below;
 use kad_test_support::observed::{self, Call, Observed};
 
 use crate::support::apps::{StartApp as _, app, with_apps};
@@ -126,17 +126,6 @@ async fn holds(client: &AppNode, node: &AppNode, key: Key) -> bool {
         .any(|contact| contact.id == node.id())
 }
 
-/// Flips a bit in each copy of a value in a file.
-fn flip(file: &Path, value: &[u8]) {
-    let mut bytes = std::fs::read(file).unwrap();
-    let offsets: Vec<_> = (0..=bytes.len() - value.len())
-        .filter(|&at| bytes[at..].starts_with(value))
-        .collect();
-    assert!(!offsets.is_empty(), "the value lies in the file as it is");
-    offsets.iter().for_each(|at| bytes[at + 5] ^= 1);
-    std::fs::write(file, bytes).unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
     let network = Network::new(1, Conditions::default());
@@ -148,7 +137,7 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
     let value = b"as it was written";
     let key = put(&nodes, &last, value).await;
     last.shutdown().await.unwrap();
-    flip(&file, value);
+    assert_eq!(flip_below(&file, value), 1);
 
     // This network has no replica that a repair could fetch.
     let empty = Network::new(1, Conditions::default());
@@ -166,11 +155,7 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
     let last = node(&network, 4, open(), SHORT_INTERVAL).await;
     until_held(&nodes[0], &last, key).await;
     last.shutdown().await.unwrap();
-    let bytes = std::fs::read(&file).unwrap();
-    assert!(
-        bytes.windows(value.len()).any(|window| window == value),
-        "it lies in the file as it was"
-    );
+    assert_eq!(flip_below(&file, value), 1, "it is on disk as it was");
 }
 
 #[test]
@@ -205,7 +190,7 @@ async fn the_scrub_finds_a_damaged_chunk_that_is_never_requested_and_repair_rest
     let value = [&b"as it was written"[..], &[0; 20_000]].concat();
     let key = put(&nodes, &last, &value).await;
     last.shutdown().await.unwrap();
-    flip(&folder.path().join("records.redb.bodies/00000000"), &value);
+    assert_eq!(flip_below(folder.path(), &value), 1);
     let mut store = Store::open(open(), Limits::default()).unwrap();
     store.set_time(UnixTime::system() - SCRUB_PERIOD);
     assert_eq!(

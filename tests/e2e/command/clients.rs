@@ -144,7 +144,7 @@ fn a_daemon_reads_its_config_file() {
     );
     fs::write(&config, text).unwrap();
     let daemon = Daemon::start(&["--config", path(&config)]);
-    assert!(data.join("records.redb").is_file());
+    assert!(data.join("records.redb").is_dir());
     assert_eq!(daemon.started["network"], "small");
     let client = [
         "--config",

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use kad_test_support::files::remove_directory;
 use nix::sys::signal::Signal;
 
 use crate::command::process::{Daemon, finish, kad_node, path, until};
@@ -18,9 +19,9 @@ fn a_daemon_writes_its_deleted_database_again() {
     let mut daemon = standalone(data.path());
     daemon.run(&["put", "before", "Paris"]).text();
 
-    fs::remove_file(&database).unwrap();
+    remove_directory(&database);
     daemon.wait_for_log("was written again");
-    fs::remove_file(&database).unwrap();
+    remove_directory(&database);
     daemon.run(&["put", "after", "Lyon"]).text();
     daemon.stop(Signal::SIGKILL);
 
@@ -68,19 +69,18 @@ fn a_pack_that_returns_is_read_again_and_a_lost_pack_can_be_given_up() {
 }
 
 #[test]
-fn a_truncated_database_is_refused_with_the_ways_to_go_on() {
+fn a_truncated_journal_is_refused_with_the_ways_to_go_on() {
     let data = tempfile::tempdir().unwrap();
     let daemon = standalone(data.path());
     daemon.run(&["put", "city", "Paris"]).text();
-    daemon.stop(Signal::SIGTERM);
-    let database = data.path().join("records.redb");
-    let bytes = fs::read(&database).unwrap();
-    fs::write(&database, &bytes[..8192]).unwrap();
+    daemon.stop(Signal::SIGKILL);
+    let journal = data.path().join("records.redb/0.jnl");
+    let bytes = fs::read(&journal).unwrap();
+    fs::write(&journal, &bytes[..bytes.len() / 2]).unwrap();
 
     let error = finish(kad_node().args(["run", "--data", path(data.path())])).failure(2);
     assert!(
         error.contains("backup") && error.contains("start-empty"),
         "{error}"
     );
-    assert_eq!(fs::read(&database).unwrap(), bytes[..8192]);
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use kad_core::record::{Content, Slot, immutable_key};
 use kad_core::{Key, Kind, Subkey};
 use kad_store::{Limits, RedbBackend, RedbConfig, Store};
+use kad_test_support::files::files_below;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -112,12 +113,8 @@ fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     daemon.stop(Signal::SIGTERM);
     let (_, secret) = key.split_once('#').unwrap();
     let secret: Vec<u8> = secret.parse::<Key>().unwrap().to_bytes().into();
-    let packs = fs::read_dir(dir.path().join("records.redb.bodies"))
-        .into_iter()
-        .flatten();
-    let files = packs
-        .map(|pack| pack.unwrap().path())
-        .chain([dir.path().join("records.redb")]);
+    let halves = ["records.redb", "records.redb.bodies"].into_iter();
+    let files = halves.flat_map(|half| files_below(&dir.path().join(half)));
     let store: Vec<u8> = files.flat_map(|file| fs::read(file).unwrap()).collect();
     for hidden in [&plaintext[..], &secret] {
         assert!(!store.windows(hidden.len()).any(|held| held == hidden));

@@ -181,13 +181,14 @@ fn a_used_directory_without_its_store_starts_only_on_request() {
     fs::write(data.join("node.json"), r#"{"network_kind": null}"#).unwrap();
     assert_refused();
 
+    fs::remove_file(&store).unwrap();
     fs::rename(&backup, &store).unwrap();
     assert_eq!(standalone(data).run(&["get", "city"]).bytes(), b"Paris");
 
-    fs::remove_file(&store).unwrap();
+    fs::remove_dir_all(&store).unwrap();
     fs::write(&request, "").unwrap();
     standalone(data).stop(Signal::SIGTERM);
-    fs::remove_file(&store).unwrap();
+    fs::remove_dir_all(&store).unwrap();
     assert_refused();
 }
 

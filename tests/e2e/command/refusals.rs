@@ -400,7 +400,7 @@ fn a_damaged_store_is_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
-    let store = dir.path().join("records.redb");
+    let store = dir.path().join("records.redb/header");
     let whole = fs::read(&store).unwrap();
     let other = b"somebody else's file, ".repeat(1000);
     for damage in [other.as_slice(), &whole[..whole.len() / 2], &[0; 100_000]] {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use kad_node::Node;
 use kad_node::testing::Network;
 use kad_store::{Backend, Bytes, Change, Commit, Pair, RedbBackend, RedbConfig, StoreError, Table};
+use kad_test_support::files::{copy_directory, files_below, flip_below};
 use tempfile::TempDir;
 
 pub(super) const DATABASE: &str = "records.redb";
@@ -41,8 +42,8 @@ pub(super) struct Disk {
     bug: Option<Bug>,
 }
 
-/// The files of a store by their names.
-pub(super) struct Backup(Vec<(PathBuf, Vec<u8>)>);
+/// A copy of the files of a store.
+pub(super) struct Backup(TempDir);
 
 impl Disk {
     pub(super) fn new(bug: Option<Bug>) -> Arc<Self> {
@@ -95,31 +96,28 @@ impl Disk {
         files
     }
 
-    /// Changes each file of a stopped store that has these bytes. `change` gets their offsets.
-    pub(super) fn change_at(&self, bytes: &[u8], mut change: impl FnMut(&mut [u8], &[usize])) {
-        for path in self.packs().into_iter().chain([self.path(DATABASE)]) {
-            let mut file = fs::read(&path).unwrap();
+    /// The files of a stopped database that have these bytes, each with the offsets of the bytes.
+    pub(super) fn find(&self, bytes: &[u8]) -> Vec<(PathBuf, Vec<usize>)> {
+        let search = |path: PathBuf| {
+            let file = fs::read(&path).unwrap();
             let offsets = Vec::from_iter(memchr::memmem::find_iter(&file, bytes));
-            if !offsets.is_empty() {
-                change(&mut file, &offsets);
-                fs::write(path, file).unwrap();
-            }
-        }
+            (!offsets.is_empty()).then_some((path, offsets))
+        };
+        let files = files_below(&self.path(DATABASE)).into_iter();
+        files.filter_map(search).collect()
     }
 
     /// Flips a bit in each copy of these bytes.
     pub(super) fn flip(&self, bytes: &[u8]) {
-        self.change_at(bytes, |file, offsets| {
-            offsets.iter().for_each(|offset| file[*offset] ^= 1);
-        });
+        for half in [DATABASE, PACKS] {
+            flip_below(&self.path(half), bytes);
+        }
     }
 
     pub(super) fn backup(&self) -> Backup {
-        let files = files_in(&self.path(PACKS)).into_iter();
-        let files = files.chain([self.path(DATABASE)]);
-        Backup(Vec::from_iter(
-            files.map(|path| (path.clone(), fs::read(path).unwrap())),
-        ))
+        let backup = tempfile::tempdir().unwrap();
+        copy_directory(self.folder.path(), backup.path());
+        Backup(backup)
     }
 
     pub(super) fn wipe(&self) {
@@ -129,17 +127,14 @@ impl Disk {
 
     pub(super) fn restore(&self, backup: &Backup) {
         self.wipe();
-        for (path, bytes) in &backup.0 {
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, bytes).unwrap();
-        }
+        copy_directory(backup.0.path(), self.folder.path());
     }
 
     /// Deletes the damaged databases that the store has set aside, as its log advises.
     pub(super) fn delete_set_aside(&self) {
         for file in files_in(self.folder.path()) {
             if file.to_string_lossy().contains(".damaged-") {
-                fs::remove_file(file).unwrap();
+                fs::remove_dir_all(file).unwrap();
             }
         }
     }

@@ -18,6 +18,7 @@ use kad_node::cluster::RecoverError;
 use kad_node::diagnostics::HealthState;
 use kad_node::testing::{self, Network};
 use kad_node::{Kind, NetworkKind, Node, topic_key};
+use kad_test_support::files::remove_directory;
 use kad_test_support::{check_seeds, seeds_from};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -268,7 +269,7 @@ impl History {
                 disk.set_outage(Some(outage));
                 return Ok(());
             }
-            Fault::DeletedDatabase => fs::remove_file(disk.path(DATABASE)).unwrap(),
+            Fault::DeletedDatabase => remove_directory(&disk.path(DATABASE)),
             _ => {}
         }
 
@@ -277,17 +278,24 @@ impl History {
         let row = topic_key(key(pair)).to_bytes();
         let pack = disk.packs().choose(rng).cloned();
         match (fault, pack) {
-            (Fault::FlippedRow, _) => disk.change_at(&row, |file, offsets| {
-                let offset = offsets.choose(rng).unwrap() + rng.random_range(0..128);
-                file[offset.min(file.len() - 1)] ^= 1 << rng.random_range(0..8);
-            }),
+            (Fault::FlippedRow | Fault::ZeroedPage, _) => {
+                // Neighbouring rows may share the first bytes of their keys.
+                let found = disk.find(&row[2..]);
+                let (path, offsets) = found.choose(rng).unwrap();
+                let offset = offsets.choose(rng).unwrap();
+                let mut file = fs::read(path).unwrap();
+                if fault == Fault::ZeroedPage {
+                    let page = file.chunks_mut(PAGE_BYTES).nth(offset / PAGE_BYTES);
+                    page.unwrap().fill(0);
+                } else {
+                    let offset = (offset + rng.random_range(0..128)).min(file.len() - 1);
+                    file[offset] ^= 1 << rng.random_range(0..8);
+                }
+                fs::write(path, file).unwrap();
+            }
             (Fault::FlippedValue | Fault::LostValue, _) => {
                 disk.flip(&self.values[pair].as_ref().unwrap()[..MARKER_BYTES]);
             }
-            (Fault::ZeroedPage, _) => disk.change_at(&row, |file, offsets| {
-                let page = offsets.choose(rng).unwrap() / PAGE_BYTES;
-                file.chunks_mut(PAGE_BYTES).nth(page).unwrap().fill(0);
-            }),
             (Fault::MissingPack, Some(pack)) => fs::remove_file(pack).unwrap(),
             (Fault::TruncatedPack, Some(pack)) => {
                 let file = fs::File::options().write(true).open(pack).unwrap();

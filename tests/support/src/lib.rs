@@ -1,9 +1,10 @@
 //! Helpers that the tests of several crates share: waits with a time limit, storage backends with
-//! faults, QUIC peers, a stack for adapters, seeds, and pseudorandom bytes.
+//! faults, files, QUIC peers, a stack for adapters, seeds, and pseudorandom bytes.
 //!
 //! Unit tests are published with their crate, and so cannot use this unpublished package. A helper
 //! that unit tests need lives in their crate, and is included from there.
 
+pub mod files;
 #[path = "../../../kad-node/dht/src/storage/tests/observed.rs"]
 pub mod observed;
 #[cfg(feature = "quic")]

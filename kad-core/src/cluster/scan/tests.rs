@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::UnixTime;
+use crate::record::chosen_key;
 
 pub(in crate::cluster) fn key(number: u16) -> Key {
     Key::from_limbs([u64::from(number) + 1; 4])
@@ -20,10 +21,17 @@ pub(in crate::cluster) fn machines(voters: usize) -> (Machines<()>, Vec<NodeId>)
 }
 
 /// The page of these ascending keys that follows `after`.
-pub(in crate::cluster) fn page(keys: impl Iterator<Item = Key>, after: Key, size: usize) -> Page {
-    let keys = Vec::from_iter(keys.filter(|&key| key > after).take(size));
-    let last = keys.get(size - 1).copied().unwrap_or(Page::END);
-    Page { last, keys }
+pub(in crate::cluster) fn page(
+    keys: impl Iterator<Item = Key>,
+    after: &Position,
+    size: usize,
+) -> Page {
+    let keys = Vec::from_iter(
+        keys.filter(|&key| Position::of_key(key) > *after)
+            .take(size),
+    );
+    let last = keys.get(size - 1).copied();
+    Page::of_keys(keys, last)
 }
 
 fn list() -> Visit {
@@ -53,7 +61,7 @@ proptest! {
                         let left = pages.checked_sub(1);
                         *pages = left.unwrap_or(0);
                         failed += usize::from(left.is_none());
-                        (id, left.map(|_| page(keys.iter().copied(), round.after, page_size)))
+                        (id, left.map(|_| page(keys.iter().copied(), &round.after, page_size)))
                     };
                     scan.on_answers(round.machines.iter().copied().map(answer).collect());
                     prop_assert!(scan.pending.len() <= ids.len() * page_size);
@@ -104,10 +112,27 @@ fn requests_survive_their_encoding_and_pages_must_follow_their_request() {
         check,
         Visit::Drop { before, keys },
     ] {
-        assert_eq!(Visit::decode(visit.encode(key(9))), Some((visit, key(9))));
+        let after = Position::of_name(b"after");
+        assert_eq!(Visit::decode(visit.encode(&after)), Some((visit, after)));
     }
 
-    let page = page([key(1)].into_iter(), Page::START, 2);
-    assert_eq!(Page::decode(&page.encode(), key(1)), None);
-    assert_eq!(Page::decode(&page.encode(), Page::START), Some(page));
+    let page = page([key(1)].into_iter(), &Position::START, 2);
+    assert_eq!(Page::decode(page.encode(), &Position::of_key(key(1))), None);
+    assert_eq!(Page::decode(page.encode(), &Position::START), Some(page));
+}
+
+#[test]
+fn a_pair_whose_name_one_machine_has_lost_is_listed_once() {
+    let (machines, ids) = machines(2);
+    let mut scan = KeyScan::new(machines, list());
+    let named = Page {
+        last: Position::END,
+        pairs: Vec::from([b"a", b"b"].map(|name| (Position::of_name(name), chosen_key(name)))),
+    };
+    let damaged = Page::of_keys([chosen_key(b"b")], None);
+    scan.on_answers(Vec::from([(ids[0], Some(named)), (ids[1], Some(damaged))]));
+
+    let keys = Vec::from([b"b", b"a"].map(|name| chosen_key(name)));
+    assert_eq!(scan.advance(), Ok(Step::Ready(keys)));
+    assert_eq!(scan.advance(), Ok(Step::Ready(Vec::new())));
 }

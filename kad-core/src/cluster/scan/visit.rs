@@ -4,9 +4,10 @@ use alloc::vec::Vec;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
+use super::Position;
 use crate::{Key, UnixTime};
 
-/// The records of any kind that one request examines.
+/// The most records that one request examines.
 pub const PAGE_SIZE: usize = 256;
 
 const LIST: u8 = 0;
@@ -18,9 +19,10 @@ const KEY_BYTES: usize = 32;
 /// What a node does with each pair of a page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Visit {
-    /// Names the pair, if it is not a tombstone and its key begins with this prefix.
+    /// Names the pair, if it is not a tombstone and its name begins with this prefix. Pages follow the
+    /// order of names, after the damaged pairs whose names the node does not know.
     List {
-        /// The first bytes of the key.
+        /// The first bytes of the name.
         prefix: Bytes,
     },
     /// Names the pair, if it never expires and has had no value since this time.
@@ -45,10 +47,11 @@ pub enum Visit {
 }
 
 impl Visit {
-    /// The request for the page that follows a key.
+    /// The request for the page that follows a position.
     #[must_use]
-    pub fn encode(&self, after: Key) -> Bytes {
-        let mut bytes = after.to_bytes().to_vec();
+    pub fn encode(&self, after: &Position) -> Bytes {
+        let mut bytes = Vec::new();
+        put_position(&mut bytes, after);
         let (tag, before) = match self {
             Self::List { prefix } => {
                 bytes.put_u8(LIST);
@@ -68,12 +71,10 @@ impl Visit {
         bytes.into()
     }
 
-    /// The visit of a request, and the key after which its page begins; `None` if the request is invalid.
+    /// The visit of a request, and the position after which its page begins; `None` if the request is invalid.
     #[must_use]
-    pub fn decode(mut bytes: Bytes) -> Option<(Self, Key)> {
-        let mut after = [0; KEY_BYTES];
-        bytes.try_copy_to_slice(&mut after).ok()?;
-        let after = Key::from_bytes(after);
+    pub fn decode(mut bytes: Bytes) -> Option<(Self, Position)> {
+        let after = take_position(&mut bytes)?;
         let tag = bytes.try_get_u8().ok()?;
         if tag == LIST {
             return Some((Self::List { prefix: bytes }, after));
@@ -107,37 +108,67 @@ impl Visit {
 /// The answer to a [`Visit`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    /// The last key that the page covers; [`Page::END`] for the last page.
-    pub last: Key,
-    /// The hashes of the keys that the visit names.
-    pub keys: Vec<Key>,
+    /// The last position that the page covers; [`Position::END`] for the last page.
+    pub last: Position,
+    /// The pairs that the visit names: their positions, and their keys in the DHT.
+    pub pairs: Vec<(Position, Key)>,
 }
 
 impl Page {
-    /// The key after which the first page begins. No hash is known to have this value.
-    pub const START: Key = Key::from_limbs([0; 4]);
-    /// The last key of the last page.
-    pub const END: Key = Key::from_limbs([u64::MAX; 4]);
+    /// A page in the order of keys. `last` is `None` for the last page.
+    #[must_use]
+    pub fn of_keys(keys: impl IntoIterator<Item = Key>, last: Option<Key>) -> Self {
+        let pairs = keys.into_iter().map(|key| (Position::of_key(key), key));
+        Self {
+            last: last.map_or(Position::END, Position::of_key),
+            pairs: pairs.collect(),
+        }
+    }
+
+    /// The keys of the pairs.
+    pub fn into_keys(self) -> impl Iterator<Item = Key> {
+        self.pairs.into_iter().map(|(_, key)| key)
+    }
 
     /// The response with this page.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let keys = [&self.last].into_iter().chain(&self.keys);
-        keys.flat_map(|key| key.to_bytes()).collect()
+        let mut bytes = Vec::new();
+        put_position(&mut bytes, &self.last);
+        for (position, key) in &self.pairs {
+            put_position(&mut bytes, position);
+            bytes.put_slice(&key.to_bytes());
+        }
+        bytes.into()
     }
 
-    /// `None` unless the bytes are a page that follows this key.
+    /// `None` unless the bytes are a page that follows this position.
     #[must_use]
-    pub fn decode(bytes: &[u8], after: Key) -> Option<Self> {
-        let ([last, keys @ ..], []) = bytes.as_chunks::<KEY_BYTES>() else {
-            return None;
-        };
-        let last = Key::from_bytes(*last);
-        let keys = Vec::from_iter(keys.iter().copied().map(Key::from_bytes));
-
-        let is_valid = last > after
-            && keys.len() <= PAGE_SIZE
-            && keys.iter().all(|&key| after < key && key <= last);
-        is_valid.then_some(Self { last, keys })
+    pub fn decode(mut bytes: Bytes, after: &Position) -> Option<Self> {
+        let last = take_position(&mut bytes).filter(|last| last > after)?;
+        let mut pairs = Vec::new();
+        while !bytes.is_empty() {
+            let position = take_position(&mut bytes)?;
+            let mut key = [0; KEY_BYTES];
+            bytes.try_copy_to_slice(&mut key).ok()?;
+            if position <= *after || position > last || pairs.len() == PAGE_SIZE {
+                return None;
+            }
+            pairs.push((position, Key::from_bytes(key)));
+        }
+        Some(Self { last, pairs })
     }
+}
+
+fn put_position(bytes: &mut Vec<u8>, position: &Position) {
+    bytes.put_u8(position.as_bytes().len() as u8); // `Position::MAX_BYTES` is below 256.
+    bytes.put_slice(position.as_bytes());
+}
+
+fn take_position(bytes: &mut Bytes) -> Option<Position> {
+    let length = usize::from(bytes.try_get_u8().ok()?);
+    if length > bytes.len() {
+        return None;
+    }
+    Position::from_bytes(bytes.split_to(length))
 }

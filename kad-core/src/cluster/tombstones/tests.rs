@@ -19,20 +19,18 @@ type Store = BTreeMap<Key, Replica>;
 fn visit(store: &mut Store, round: &Round) -> Page {
     let named = |store: &Store, keys: &[Key], replica| {
         let keys = keys.iter().filter(|key| store.get(key) == Some(&replica));
-        let keys = keys.copied().collect();
-        let last = Page::END;
-        Page { last, keys }
+        Page::of_keys(keys.copied(), None)
     };
     match &round.visit {
         Visit::Check { keys, .. } => named(store, keys, Replica::Value),
         Visit::Drop { keys, .. } => {
             let dropped = named(store, keys, Replica::Tombstone);
-            store.retain(|key, _| !dropped.keys.contains(key));
+            store.retain(|key, _| dropped.pairs.iter().all(|(_, it)| it != key));
             dropped
         }
         Visit::Ended { .. } | Visit::List { .. } => {
             let ended = store.iter().filter(|(_, it)| **it == Replica::Tombstone);
-            page(ended.map(|(&key, _)| key), round.after, 16)
+            page(ended.map(|(&key, _)| key), &round.after, 16)
         }
     }
 }

@@ -64,7 +64,7 @@ pub(super) fn end_permission(files: &DataDirectory) {
 /// The step that opens the file reports all other errors.
 fn is_missing_or_empty(file: &Path) -> bool {
     match fs::metadata(file) {
-        Ok(metadata) => metadata.len() == 0,
+        Ok(metadata) => metadata.is_file() && metadata.len() == 0,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }

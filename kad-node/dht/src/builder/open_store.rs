@@ -303,7 +303,7 @@ fn check_not_of_closed_network(backend: &dyn Backend) -> Result<(), SpawnError> 
     Ok(())
 }
 
-/// Opens the database, and makes its file private.
+/// Opens the database, and makes its directory private.
 fn open_redb(path: PathBuf) -> Result<RedbBackend, SpawnError> {
     let backend = match RedbBackend::open(&path, &RedbConfig::default()) {
         Err(StoreError::Io(source)) => return Err(SpawnError::Records { path, source }),

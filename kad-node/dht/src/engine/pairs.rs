@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kad_core::cluster::scan::{PAGE_SIZE, Page, Visit};
+use kad_core::cluster::scan::{PAGE_SIZE, Page, Position, Visit};
 use kad_core::record::{RawRecord, Slot};
 use kad_core::{Key, Kind, UnixTime};
 use kad_net::quic::Protocol;
@@ -33,32 +33,37 @@ impl PairsServer {
         Some(page.encode())
     }
 
-    pub(crate) async fn visit(&self, visit: Visit, after: Key) -> Result<Page, NodeError> {
-        let is_drop = matches!(visit, Visit::Drop { .. });
+    pub(crate) async fn visit(&self, visit: Visit, after: Position) -> Result<Page, NodeError> {
         let reader = self.reader.clone();
+        if let Visit::List { prefix } = visit {
+            let read = move || reader.names(&prefix, &after, PAGE_SIZE);
+            return Ok(self.environment.blocking(read).await??);
+        }
+
+        let is_drop = matches!(visit, Visit::Drop { .. });
         let now = self.environment.now();
-        let read = move || select(&reader, &visit, after, now);
+        let read = move || select(&reader, &visit, after.key(), now);
         let (selected, last) = self.environment.blocking(read).await??;
 
-        let keys = selected.iter().map(|(slot, _)| slot.key).collect();
+        let page = Page::of_keys(selected.iter().map(|(slot, _)| slot.key), last);
         if is_drop && !selected.is_empty() {
             self.storage.remove_unleased(selected).await?;
         }
-        Ok(Page { last, keys })
+        Ok(page)
     }
 }
 
-/// The slots and the marks of pairs, and the last key that their page covers.
-type Selection = (Vec<(Slot, u128)>, Key);
+/// The slots and the marks of pairs, and the last key that their page covers unless it is the last page.
+type Selection = (Vec<(Slot, u128)>, Option<Key>);
 
 fn select(
     reader: &Reader,
     visit: &Visit,
-    after: Key,
+    after: Option<Key>,
     now: UnixTime,
 ) -> Result<Selection, StoreError> {
     let (entries, last) = match visit.keys() {
-        Some(keys) => (entries_of(reader, keys)?, Page::END),
+        Some(keys) => (entries_of(reader, keys)?, None),
         None => entries_after(reader, after)?,
     };
 
@@ -91,11 +96,7 @@ fn selects(
         entry.lease_ttl.is_none() && ended <= now.min(before)
     };
     Ok(match visit {
-        Visit::List { .. } if entry.is_tombstone => false,
-        // Another holder may have an intact replica.
-        Visit::List { prefix } => {
-            prefix.is_empty() || read()?.is_none_or(|raw| raw.name().starts_with(prefix))
-        }
+        Visit::List { .. } => !entry.is_tombstone,
         Visit::Ended { before } | Visit::Drop { before, .. } => {
             entry.never_expires() && read()?.is_some_and(|raw| has_ended(raw, *before))
         }
@@ -116,14 +117,20 @@ fn entries_of(reader: &Reader, keys: &[Key]) -> Result<Vec<(Slot, Entry)>, Store
     Ok(entries)
 }
 
-/// A page of entries of all kinds, and the last key that it covers.
-fn entries_after(reader: &Reader, after: Key) -> Result<(Vec<(Slot, Entry)>, Key), StoreError> {
-    let last_slot = Scan::keys(after, after, 1).last;
-    let (mut entries, next) = reader.entries(&Scan::all(PAGE_SIZE).after(last_slot))?;
+/// Entries, and the last key that their page covers unless it is the last page.
+type EntryPage = (Vec<(Slot, Entry)>, Option<Key>);
+
+/// A page of entries of all kinds.
+fn entries_after(reader: &Reader, after: Option<Key>) -> Result<EntryPage, StoreError> {
+    let mut scan = Scan::all(PAGE_SIZE);
+    if let Some(after) = after {
+        scan = scan.after(Scan::keys(after, after, 1).last);
+    }
+    let (mut entries, next) = reader.entries(&scan)?;
 
     // The page may end among the records that precede the pair of its last key.
     if let Some(next) = next.filter(|next| next.kind < Kind::KeyValue) {
         entries.extend(entries_of(reader, &[next.key])?);
     }
-    Ok((entries, next.map_or(Page::END, |next| next.key)))
+    Ok((entries, next.map(|next| next.key)))
 }

@@ -91,7 +91,7 @@ pub struct ListedPair {
     pub expires: Option<UnixTime>,
 }
 
-/// The items of a list or of an export, in the order of the hashes of their keys. An error is the
+/// The items of a list or of an export, sorted by the first 55 bytes of their keys. An error is the
 /// last item, and means that pairs are missing.
 #[must_use = "streams do nothing unless polled"]
 pub struct PairStream<T> {

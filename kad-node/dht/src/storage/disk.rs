@@ -10,9 +10,19 @@ use crate::local_store::DiskSpace;
 /// records leave half as much.
 const MAX_MARGIN: u64 = 1_000_000_000;
 
-/// By how much a store with this database file may grow.
-pub(super) fn budget_of(file: &Path) -> DiskBudget {
-    DiskSpace::of(file).map_or(DiskBudget::UNLIMITED, budget)
+/// The database merges its files by writing them again, up to this size at a time.
+const MAX_MERGE_BYTES: u64 = 512 << 20;
+
+/// The most that a record takes in the database. Larger bodies are outside of it.
+const MAX_ROW_BYTES: u64 = 4500;
+
+/// By how much a store may grow. It has its database at `path`, and takes `disk_bytes` for its `records`.
+pub(super) fn budget_of(path: &Path, records: u64, disk_bytes: u64) -> DiskBudget {
+    let merge = MAX_MERGE_BYTES.min(disk_bytes).min(records * MAX_ROW_BYTES);
+    DiskSpace::of(path).map_or(DiskBudget::UNLIMITED, |disk| {
+        let free = disk.free.saturating_sub(merge);
+        budget(DiskSpace { free, ..disk })
+    })
 }
 
 fn budget(disk: DiskSpace) -> DiskBudget {
@@ -47,7 +57,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("records");
         std::fs::write(&path, b"records").unwrap();
-        let budget = budget_of(&path);
+        let budget = budget_of(&path, 0, 0);
         assert!(budget.data < DiskSpace::of(directory.path()).unwrap().size);
     }
 }

@@ -285,7 +285,7 @@ impl Writer {
     fn begin_batch(&mut self) {
         self.store.set_time(self.environment.now());
         if let Some(file) = &self.file {
-            let budget = disk::budget_of(file);
+            let budget = disk::budget_of(file, self.store.usage().records, self.store.disk_bytes());
             self.store.set_disk_budget(budget);
             self.health
                 .count(|stats| stats.is_disk_full = budget.data < MAX_RECORD as u64);

@@ -20,7 +20,8 @@ pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 pub fn restrict(path: &Path) -> io::Result<()> {
     #[cfg(unix)]
     if is_exposed(path) {
-        fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+        let mode = if path.is_dir() { 0o700 } else { 0o600 };
+        fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `admin store copy` and `admin store sweep`, which work on a store without its node.
 
-use std::fs::{self, DirBuilder, Permissions};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,9 +152,10 @@ async fn open(location: &str, bucket: Option<&str>) -> Result<Arc<dyn Backend>, 
         .mode(0o700)
         .create(location)
         .map_err(unwritable)?;
-    let file = Path::new(location).join(RECORDS_FILE);
-    let backend = RedbBackend::open(&file, &RedbConfig::default())?;
-    fs::set_permissions(file, Permissions::from_mode(0o600)).map_err(unwritable)?;
+    let backend = RedbBackend::open(
+        Path::new(location).join(RECORDS_FILE),
+        &RedbConfig::default(),
+    )?;
     Ok(Arc::new(backend))
 }
 

@@ -29,8 +29,8 @@ pub(super) struct StartGuard {
 }
 
 impl StartGuard {
-    /// The reports come from a thread, as the check of the store blocks the caller while redb
-    /// recovers from a crash.
+    /// The reports come from a thread, as the check of the store blocks the caller while the
+    /// database recovers from a crash.
     pub(super) fn new() -> Self {
         let (stop, stopped) = mpsc::sync_channel(0);
         let is_supervised = notify(STARTING);

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use kad_core::cluster::scan::{KeyScan, Page, Visit};
+use kad_core::cluster::scan::{KeyScan, Position, Visit};
 use kad_core::outcome::QueryStats;
 use kad_core::quorum::Reason;
 use kad_core::record::{Slot, reissue};
@@ -45,10 +45,14 @@ pub(super) async fn of_network(node: Node, prefix: Bytes) -> Result<(Items, usiz
         Ok(Some((stream::iter(pairs), (caller, scan))))
     });
 
-    // A holder cannot check the prefix of a damaged replica.
-    let matches = move |listed: &ListedPair| std::future::ready(listed.key.starts_with(&prefix));
-    let items = batches.try_flatten().try_filter(matches).boxed();
+    let items = with_prefix(batches.try_flatten().boxed(), prefix);
     Ok((report_damage_last(items), nodes))
+}
+
+/// Drops the other pairs. A holder also names the pairs whose names it has lost.
+fn with_prefix(items: Items, prefix: Bytes) -> Items {
+    let matches = move |listed: &ListedPair| std::future::ready(listed.key.starts_with(&prefix));
+    items.try_filter(matches).boxed()
 }
 
 /// Ends a list at its first error, but goes on after damaged pairs, so that all readable pairs can be
@@ -105,22 +109,26 @@ pub(super) fn of_node(node: Node, prefix: Bytes) -> Items {
         storage: node.inner.storage.clone(),
         environment: node.inner.environment.clone(),
     };
-    let visit = Visit::List { prefix };
-    let pages = stream::try_unfold(Page::START, move |after| {
-        let (server, visit) = (server.clone(), visit.clone());
+    let visit = Visit::List {
+        prefix: prefix.clone(),
+    };
+    let pages = stream::try_unfold(Position::START, move |after| {
+        let server = server.clone();
+        let visit = visit.clone();
         async move {
-            if after == Page::END {
+            if after == Position::END {
                 return Ok::<_, NodeError>(None);
             }
             let page = server.visit(visit, after).await?;
-            Ok(Some((stream::iter(page.keys).map(Ok), page.last)))
+            let last = page.last.clone();
+            Ok(Some((stream::iter(page.into_keys()).map(Ok), last)))
         }
     });
     let pairs = pages.try_flatten().try_filter_map(move |key| {
         let node = node.clone();
         async move { read_local(&node, key).await }
     });
-    report_damage_last(pairs.map_err(PairsError::from).boxed())
+    report_damage_last(with_prefix(pairs.map_err(PairsError::from).boxed(), prefix))
 }
 
 async fn read_local(node: &Node, key: Key) -> Result<Option<ListedPair>, NodeError> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
-use kad_core::cluster::scan::{Answers, KeyScan, Machines, Page, Round, Step, Visit};
+use kad_core::cluster::scan::{Answers, KeyScan, Machines, Page, Position, Round, Step, Visit};
 use kad_core::{Contact, Key, NodeId, QueryError};
 use kad_net::quic::NodeAddress;
 
@@ -41,7 +41,7 @@ impl Caller {
         let caller = Self { node, contacts };
 
         let prefix = Bytes::new();
-        let nothing = Visit::List { prefix }.encode(Page::END);
+        let nothing = Visit::List { prefix }.encode(&Position::END);
         let ids = Vec::from_iter(caller.contacts.keys().copied());
         let answers = caller.call_all(ids, nothing).await.into_iter();
         let storing = answers.filter(|(_, answer)| !matches!(answer, Err(CallError::NoHandler)));
@@ -63,9 +63,9 @@ impl Caller {
     }
 
     pub(super) async fn ask(&self, round: Round) -> Answers {
-        let request = round.visit.encode(round.after);
+        let request = round.visit.encode(&round.after);
         let answers = self.call_all(round.machines, request).await.into_iter();
-        let decode = |answer: Bytes| Page::decode(&answer, round.after);
+        let decode = |answer: Bytes| Page::decode(answer, &round.after);
         answers
             .map(|(id, answer)| (id, answer.ok().and_then(decode)))
             .collect()

@@ -59,7 +59,7 @@ where
 }
 
 /// Damages all records under a key.
-pub fn damage(backend: &MemoryBackend, key: Key) {
+pub fn damage(backend: &impl Backend, key: Key) {
     let first = key.to_bytes();
     let last = [&first[..], &[u8::MAX]].concat();
     let bodies = backend.range(Table::Bodies, &first..&last, usize::MAX);
@@ -72,7 +72,7 @@ pub fn damage(backend: &MemoryBackend, key: Key) {
 }
 
 /// Changes a database and keeps its version, so that its store does not notice.
-pub fn tamper(backend: &MemoryBackend, changes: &[Change]) {
+pub fn tamper(backend: &impl Backend, changes: &[Change]) {
     loop {
         let version = backend.version().unwrap();
         // A conflict means that the store has committed meanwhile.

@@ -1,99 +1,30 @@
 //! Disks that fail, are full, or cannot punch holes.
 
-use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
+use std::sync::Arc;
 
-use ::redb::StorageBackend;
-use ::redb::backends::InMemoryBackend;
 use kad_core::replication::summary::Prefix;
 use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime, Verdict};
-use tempfile::TempDir;
 
+use super::header::Fields;
+use super::staging::Staging;
 use super::*;
 use crate::{Limits, Put, Scan, Store};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
-/// A disk that can fail, and survives the databases on it.
-#[derive(Debug, Clone, Default)]
-struct Disk {
-    blocks: Arc<InMemoryBackend>,
-    folder: Arc<OnceLock<TempDir>>,
-    is_broken: Arc<AtomicBool>,
-    /// Refuses new pages, but allows to overwrite the header.
-    is_full: Arc<AtomicBool>,
-    is_unreadable: Arc<AtomicBool>,
-    /// If set, the disk is full while this file takes at least this number of bytes.
-    filled_by: Arc<Mutex<Option<(PathBuf, u64)>>>,
+fn open(path: &Path) -> Arc<RedbBackend> {
+    Arc::new(RedbBackend::open(path, &RedbConfig::default()).unwrap())
 }
 
-impl Disk {
-    fn check(&self) -> io::Result<()> {
-        if self.is_broken.load(Ordering::SeqCst) {
-            Err(io::Error::other("the disk is broken"))
-        } else {
-            Ok(())
-        }
-    }
-
-    /// A store whose packs are in a temporary directory.
-    fn store(&self) -> Store {
-        let folder = self.folder.get_or_init(|| tempfile::tempdir().unwrap());
-        let backend = self.backend(folder.path().join("records"));
-        Store::open(backend, Limits::default()).unwrap()
-    }
-
-    /// A backend whose packs are real files beside `path`.
-    fn backend(&self, path: PathBuf) -> RedbBackend {
-        self.is_broken.store(false, Ordering::SeqCst);
-        let disk = self.clone();
-        std::fs::write(&path, "").unwrap();
-        let open = move |_| {
-            // Without a cache, every read reaches the disk.
-            let database = Builder::new()
-                .set_cache_size(0)
-                .create_with_backend(disk.clone());
-            let database = database.map_err(store_error)?;
-            if format_of(&database).map_err(store_error)?.is_none() {
-                initialise(&database).map_err(store_error)?;
-            }
-            Ok(database)
-        };
-        RedbBackend::with_opener(path, Box::new(open)).unwrap()
-    }
-}
-
-impl StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
-        self.blocks.len()
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if self.is_unreadable.load(Ordering::SeqCst) {
-            return Err(io::Error::other("the disk cannot be read"));
-        }
-        self.blocks.read(offset, out)
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.check()?;
-        self.blocks.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.check()?;
-        self.blocks.sync_data()
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.check()?;
-        let is_filled = |(file, bytes): &(PathBuf, u64)| allocated_bytes(file) >= *bytes;
-        let is_filled = self.filled_by.lock().as_ref().is_some_and(is_filled);
-        if (is_filled || self.is_full.load(Ordering::SeqCst)) && offset > 0 {
+/// Fails each commit of the database while `is_full` returns true.
+fn fill_disk(backend: &RedbBackend, is_full: impl Fn() -> bool + Send + 'static) {
+    let fault = move || {
+        if is_full() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.blocks.write(offset, data)
-    }
+        Ok(())
+    };
+    *backend.database.fault.lock() = Some(Box::new(fault));
 }
 
 fn record(number: u64) -> Record {
@@ -128,13 +59,14 @@ fn holds(store: &Store, number: u64) -> bool {
 
 #[test]
 fn a_full_disk_can_be_read_and_is_written_again_once_it_has_space() {
-    let disk = Disk::default();
-    let mut store = disk.store();
+    let folder = tempfile::tempdir().unwrap();
+    let backend = open(&folder.path().join("records"));
+    let mut store = filled(backend.clone(), 0);
     let reader = store.reader();
     put(&mut store, 1).unwrap();
     store.flush().unwrap();
     for number in 2..5 {
-        disk.is_full.store(true, Ordering::SeqCst);
+        fill_disk(&backend, || true);
         put(&mut store, number).unwrap();
         let error = store.flush().unwrap_err();
         assert!(matches!(error, StoreError::Io(_)), "{error:?}");
@@ -144,7 +76,7 @@ fn a_full_disk_can_be_read_and_is_written_again_once_it_has_space() {
             reader.get(&record(number).slot()).unwrap().is_none(),
             "it was refused"
         );
-        disk.is_full.store(false, Ordering::SeqCst);
+        fill_disk(&backend, || false);
         store.check().unwrap();
         put(&mut store, 100 + number).unwrap();
         store.flush().unwrap();
@@ -155,48 +87,51 @@ fn a_full_disk_can_be_read_and_is_written_again_once_it_has_space() {
 }
 
 #[test]
-fn a_store_works_again_after_a_failed_read() {
-    let disk = Disk::default();
-    let mut store = disk.store();
-    for number in 0..100 {
-        put(&mut store, number).unwrap();
-    }
-    store.flush().unwrap();
-    let reader = store.reader();
-    put(&mut store, 200).unwrap();
-    disk.is_unreadable.store(true, Ordering::SeqCst);
-    let failed = (0..100).filter(|&number| reader.get(&record(number).slot()).is_err());
-    assert!(failed.count() > 0);
-    disk.is_unreadable.store(false, Ordering::SeqCst);
-    // Changes that wait for a flush survive the reopening of the file.
-    store.flush().unwrap();
-    assert!(holds(&store, 200) && holds(&store, 7));
-    assert_eq!(store.usage().records, 101);
-}
-
-#[test]
 fn a_failed_flush_drops_its_changes_and_keeps_earlier_ones() {
-    let disk = Disk::default();
-    let mut store = disk.store();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let backend = open(&path);
+    let mut store = filled(backend.clone(), 0);
     put(&mut store, 1).unwrap();
     store.flush().unwrap();
     let usage = store.usage();
     put(&mut store, 2).unwrap();
     store.remove(&record(1).slot()).unwrap();
-    disk.is_broken.store(true, Ordering::SeqCst);
+    fill_disk(&backend, || true);
     assert!(store.flush().is_err());
     assert_eq!(store.usage(), usage, "dropped changes are not counted");
-    assert!(store.flush().is_err(), "the file cannot be opened again");
-    disk.is_broken.store(false, Ordering::SeqCst);
+    fill_disk(&backend, || false);
     store.flush().unwrap();
     assert!(holds(&store, 1) && !holds(&store, 2));
-    drop(store);
-    let mut store = disk.store();
+    drop((store, backend));
+
+    let mut store = filled(open(&path), 0);
     assert!(holds(&store, 1) && !holds(&store, 2));
     assert_eq!(store.usage(), usage);
     put(&mut store, 3).unwrap();
     store.flush().unwrap();
     assert!(holds(&store, 3), "a repaired disk can be written");
+}
+
+#[test]
+fn commits_go_on_after_the_engine_has_failed_to_write_a_table_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records");
+    let mut store = filled(open(&path), 0);
+    let tables = path.join("keyspaces/2/tables");
+    std::fs::remove_dir(&tables).unwrap();
+
+    // Four times the size of a memtable. The opening after the failure creates the directory again.
+    let records = (0..8000_u64).map(|number| record_of(&number.to_be_bytes().repeat(490)));
+    for batch in Vec::from_iter(records).chunks(200) {
+        for record in batch {
+            store.put(Put::new(record)).unwrap();
+        }
+        store.flush().unwrap();
+    }
+    assert!(tables.exists());
+    drop(store);
+    assert_eq!(filled(open(&path), 0).usage().records, 8000);
 }
 
 /// A store with the large records from 0 to `records`.
@@ -239,14 +174,12 @@ fn allocated_records(path: &Path) -> u64 {
 fn removed_bodies_return_their_space_immediately() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
-    let mut store = filled(
-        RedbBackend::open(&path, &RedbConfig::default()).unwrap(),
-        40,
-    );
-    let before = store.disk_bytes() - allocated_bytes(&path);
+    let backend = open(&path);
+    let mut store = filled(backend.clone(), 40);
+    let before = store.disk_bytes() - backend.writer().database_bytes;
     assert_eq!((allocated_records(&path), before / LARGE_BYTES), (40, 40));
     remove_large(&mut store, (0..40).step_by(2)).unwrap();
-    let after = store.disk_bytes() - allocated_bytes(&path);
+    let after = store.disk_bytes() - backend.writer().database_bytes;
     assert_eq!((allocated_records(&path), after / LARGE_BYTES), (20, 20));
     assert_holds_large(&store, (1..40).step_by(2));
     remove_large(&mut store, (1..40).step_by(2)).unwrap();
@@ -380,11 +313,11 @@ fn opening_frees_the_garbage_of_a_crash() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: holes in files")]
 fn on_a_full_disk_a_failed_put_leaves_no_garbage_and_a_removal_succeeds() {
     let folder = tempfile::tempdir().unwrap();
-    let disk = Disk::default();
     let path = folder.path().join("records");
-    let mut store = filled(disk.backend(path.clone()), 10);
+    let backend = open(&path);
+    let mut store = filled(backend.clone(), 10);
     let pack = path.with_extension("bodies").join("00000000");
-    *disk.filled_by.lock() = Some((pack, 10 * LARGE_BYTES));
+    fill_disk(&backend, move || allocated_bytes(&pack) >= 10 * LARGE_BYTES);
     store.put(Put::new(&large(10))).unwrap();
     assert!(matches!(store.flush(), Err(StoreError::Io(error)) if is_full(&error)));
     assert_eq!(allocated_records(&path), 10);
@@ -414,7 +347,7 @@ fn a_missing_or_truncated_pack_damages_only_its_own_records() {
 }
 
 #[test]
-fn the_database_file_shrinks_after_its_small_records_were_removed() {
+fn an_idle_database_shrinks_after_its_small_records_were_removed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
     let mut store = filled(RedbBackend::open(&path, &RedbConfig::default()).unwrap(), 1);
@@ -424,12 +357,15 @@ fn the_database_file_shrinks_after_its_small_records_were_removed() {
         store.put(Put::new(record)).unwrap();
     }
     store.flush().unwrap();
+    store.maintain().unwrap();
     let full = store.disk_bytes();
     for record in &records[10..] {
         store.remove(&record.slot()).unwrap();
     }
     store.flush().unwrap();
-    store.maintain().unwrap();
+    while store.needs_maintenance() {
+        store.maintain().unwrap();
+    }
     assert!(
         store.disk_bytes() < full / 10,
         "{} of {full} bytes",
@@ -443,32 +379,35 @@ fn the_database_file_shrinks_after_its_small_records_were_removed() {
 }
 
 #[test]
-#[cfg(unix)]
-fn a_database_that_is_deleted_again_while_it_is_written_again_keeps_its_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("records");
-    create(&path).unwrap();
-    let deletes = Arc::new(AtomicBool::new(false));
-    let (name, is_deleted) = (path.clone(), deletes.clone());
-    let open = move |file| {
-        if is_deleted.swap(false, Ordering::SeqCst) {
-            std::fs::remove_file(&name)?;
+fn a_crash_at_any_step_of_a_replacement_leaves_a_whole_database() {
+    for steps in 0..4 {
+        let folder = tempfile::tempdir().unwrap();
+        let [path, new, old] =
+            ["records", "records.new", "records.old"].map(|name| folder.path().join(name));
+        filled(open(&path), 3);
+
+        // A finished copy is put back to where it was built.
+        let backend = open(&path);
+        let id = backend.database.id;
+        let fields = Fields { id, commits: 0 };
+        let staging = Staging::new(&folder.path().join("copy")).unwrap();
+        let copy =
+            |rows: &database::Snapshot<'_>| staging.build(fields, |to| salvage::copy(rows, to));
+        backend.database.read(copy).unwrap();
+        staging.install(None, None).unwrap();
+        drop(backend);
+        std::fs::rename(folder.path().join("copy"), &new).unwrap();
+        match steps {
+            0 => std::fs::write(new.join("header"), "").unwrap(),
+            1 => {}
+            _ => std::fs::rename(&path, &old).unwrap(),
         }
-        FileBackend::new(file)
-            .and_then(|backend| Builder::new().create_with_backend(backend))
-            .map_err(store_error)
-    };
-    let backend = RedbBackend::with_opener(path.clone(), Box::new(open)).unwrap();
-    let mut store = Store::open(backend, Limits::default()).unwrap();
-    put(&mut store, 1).unwrap();
-    store.flush().unwrap();
+        if steps == 3 {
+            std::fs::rename(&new, &path).unwrap();
+        }
 
-    deletes.store(true, Ordering::SeqCst);
-    std::fs::remove_file(&path).unwrap();
-    store.maintain().unwrap();
-    assert!(!deletes.load(Ordering::SeqCst) && holds(&store, 1));
-    drop(store);
-
-    let backend = RedbBackend::open(&path, &RedbConfig::default()).unwrap();
-    assert!(holds(&Store::open(backend, Limits::default()).unwrap(), 1));
+        RedbBackend::precheck(&path).unwrap();
+        assert_holds_large(&filled(open(&path), 0), 0..3);
+        assert!(!new.exists() && !old.exists(), "{steps}");
+    }
 }

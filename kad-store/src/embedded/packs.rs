@@ -13,7 +13,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-use super::{allocated_bytes, file_names, marker, pack_number, sync_directory_of};
+use super::{
+    allocated_bytes, create_private_directory, file_names, marker, pack_number, sync_directory_of,
+};
 use crate::StoreError;
 
 /// The block size of nearly all file systems.
@@ -234,14 +236,10 @@ impl Packs {
 
         let number = self.next_number;
         self.next_number += 1;
-        let mut directory = fs::DirBuilder::new();
         let mut options = File::options();
         #[cfg(unix)]
-        {
-            std::os::unix::fs::DirBuilderExt::mode(&mut directory, 0o700);
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        }
-        directory.recursive(true).create(&self.directory)?;
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        create_private_directory(&self.directory)?;
         sync_directory_of(&self.directory)?;
         marker::create(&self.directory, self.owner)?;
         let path = self.path(number);

@@ -1,5 +1,6 @@
 //! Failures specific to a file-backed store: access, files that are not stores, and damage.
 
+mod from_10;
 mod halves;
 
 use std::path::Path;
@@ -7,11 +8,11 @@ use std::path::Path;
 use kad_core::replication::summary::Prefix;
 use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, Reader, RedbBackend, RedbConfig, Scan, Store, StoreError};
-use redb::{ReadableDatabase as _, TableDefinition};
+use kad_test_support::files::{copy_directory, files_below, flip_below};
+use kad_test_support::observed::damage;
+use redb::TableDefinition;
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
-const ABOUT: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
-const BODIES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("bodies");
 
 fn open(path: &Path) -> Result<Store, StoreError> {
     let mut config = RedbConfig::default();
@@ -33,6 +34,17 @@ fn record(number: u64, size: usize) -> Record {
 
 fn put(record: &Record) -> Put<'_> {
     Put::leased(record, NOW)
+}
+
+/// Lets a store notice that its database was rebuilt, which fails its next commit.
+fn settle(store: &mut Store) {
+    store.check().or_else(|_| store.check()).unwrap();
+}
+
+/// The bytes of all files in a folder.
+fn size_of(folder: &Path) -> u64 {
+    let files = files_below(folder).into_iter();
+    files.map(|file| file.metadata().unwrap().len()).sum()
 }
 
 #[test]
@@ -88,38 +100,12 @@ fn a_database_of_another_application_is_left_unchanged() {
 }
 
 #[test]
-fn obsolete_and_newer_formats_are_refused_also_after_a_crash() {
-    for (format, message) in [
-        (kad_store::redb::FORMAT - 1, "an obsolete format"),
-        (kad_store::redb::FORMAT + 1, "a newer version"),
-    ] {
-        let folder = tempfile::tempdir().unwrap();
-        let [path, crashed] = ["records.redb", "crashed.redb"].map(|name| folder.path().join(name));
-        drop(open(&path).unwrap());
-        let database = redb::Database::open(&path).unwrap();
-        let transaction = database.begin_write().unwrap();
-        transaction
-            .open_table(ABOUT)
-            .unwrap()
-            .insert("format", format)
-            .unwrap();
-        transaction.commit().unwrap();
-        std::fs::copy(&path, &crashed).unwrap();
-        drop(database);
-        let before = std::fs::read(&path).unwrap();
-        for refused in [
-            open(&path).map(drop),
-            RedbBackend::precheck(&path),
-            RedbBackend::precheck(&crashed),
-        ] {
-            let error = refused.unwrap_err();
-            assert!(error.to_string().contains(message), "{error}");
-        }
-        assert!(
-            std::fs::read(&path).unwrap() == before,
-            "not one byte changed"
-        );
-    }
+fn a_directory_of_another_application_is_left_unchanged() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("thesis.txt"), "Chapter 1").unwrap();
+    let error = open(folder.path()).unwrap_err();
+    assert!(matches!(error, StoreError::Foreign { .. }), "{error:?}");
+    assert_eq!(files_below(folder.path()).len(), 1);
 }
 
 #[test]
@@ -156,59 +142,57 @@ fn only_one_of_many_concurrent_opens_succeeds() {
 }
 
 #[test]
-fn a_truncated_or_damaged_file_gives_an_error_without_a_panic() {
+fn a_check_on_opening_notices_a_damaged_block() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records.redb");
+    let record = record(7_777_777_777, 1000);
+    let mut store = open(&path).unwrap();
+    store.put(put(&record)).unwrap();
+    store.flush().unwrap();
+    drop(store);
+
+    let mut check = RedbConfig::default();
+    check.check_on_open = true;
+    drop(open_with(&path, &check).unwrap());
+    assert_eq!(flip_below(&path, &record.as_bytes()[..12]), 1);
+    let error = open_with(&path, &check).unwrap_err();
+    assert!(matches!(error, StoreError::Corrupt { .. }), "{error:?}");
+}
+
+#[test]
+fn damage_to_the_journal_of_a_crashed_store_is_refused_or_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     let mut store = open(&path).unwrap();
-    for number in 0..200 {
-        store.put(put(&record(number, 1000))).unwrap();
+    for number in 0..3 {
+        store.put(put(&record(number, 8))).unwrap();
+        store.flush().unwrap();
     }
-    store.flush().unwrap();
-    drop(store);
-    let whole = std::fs::read(&path).unwrap();
-    let mut check = RedbConfig::default();
-    check.check_on_open = true;
-    for cut in [10, 100, 320, 4096, whole.len() / 2] {
-        std::fs::write(&path, &whole[..cut]).unwrap();
-        let error = open_with(&path, &check).unwrap_err();
-        assert!(
-            matches!(error, StoreError::Corrupt { .. } | StoreError::Io(_)),
-            "cut at {cut}: {error:?}"
-        );
-    }
-    let mut noticed = 0;
-    for page in 1..whole.len() / 4096 {
-        let mut damaged = whole.clone();
-        damaged[page * 4096 + 100..page * 4096 + 200].fill(0xff);
-        std::fs::write(&path, &damaged).unwrap();
-        // Without the check there may be errors or not, but the process goes on.
-        if let Ok(mut store) = open(&path) {
-            let reader = store.reader();
-            let _ = (
-                reader.scan(&Scan::all(1000)),
-                reader.scan(&Scan::all(1000).due_by(NOW)),
-            );
-            for number in 0..200 {
-                let _ = (
-                    reader.get(&record(number, 1000).slot()),
-                    store.put(put(&record(number + 100, 1000))),
-                    store.remove_damaged(&record(number, 1000).slot()),
-                );
-            }
-            let _ = (
-                store.expire(NOW + Duration::from_secs(7200), 50),
-                store.flush(),
-            );
+    let journal = std::fs::read(path.join("0.jnl")).unwrap();
+
+    let open_after_crash = |journal: Option<&[u8]>| {
+        let crashed = tempfile::tempdir().unwrap();
+        let copy = crashed.path().join("records.redb");
+        copy_directory(&path, &copy);
+        match journal {
+            Some(journal) => std::fs::write(copy.join("0.jnl"), journal).unwrap(),
+            None => std::fs::remove_file(copy.join("0.jnl")).unwrap(),
         }
-        std::fs::write(&path, &damaged).unwrap();
-        // Damage in a page that is not in use goes unnoticed, rightly.
-        noticed += usize::from(open_with(&path, &check).is_err());
+        open(&copy).map(|store| store.usage().records)
+    };
+    let is_refused = |opened| matches!(opened, Err(StoreError::Corrupt { .. }));
+    assert!(is_refused(open_after_crash(None)));
+    for offset in (0..journal.len()).step_by(23) {
+        assert!(is_refused(open_after_crash(Some(&journal[..offset]))));
+        let mut flipped = journal.clone();
+        flipped[offset] ^= 1 << (offset % 8);
+        let opened = open_after_crash(Some(&flipped));
+        assert!(matches!(opened, Ok(3)) || is_refused(opened), "{offset}");
     }
-    assert!(
-        noticed >= 50,
-        "of {} damaged pages {noticed} were noticed",
-        whole.len() / 4096
-    );
+
+    // A commit that a crash has torn was never acknowledged.
+    let torn = [&journal[..], &journal[..100]].concat();
+    assert_eq!(open_after_crash(Some(&torn)).unwrap(), 3);
 }
 
 #[test]
@@ -223,18 +207,9 @@ fn a_damaged_record_is_reported_skipped_and_healed() {
     store.flush().unwrap();
     let usage = store.usage();
     drop(store);
-    let database = redb::Database::open(&path).unwrap();
-    let transaction = database.begin_write().unwrap();
-    let mut slot = [0; 65];
-    slot[..32].copy_from_slice(&damaged_record.key().to_bytes());
-    transaction
-        .open_table(BODIES)
-        .unwrap()
-        .insert(slot.as_slice(), b"rot".as_slice())
-        .unwrap();
-    transaction.commit().unwrap();
-    assert!(database.begin_read().is_ok());
-    drop(database);
+    let backend = RedbBackend::open(&path, &RedbConfig::default()).unwrap();
+    damage(&backend, damaged_record.key());
+    drop(backend);
 
     let mut store = open(&path).unwrap();
     let error = store.reader().get(&damaged_record.slot()).unwrap_err();
@@ -260,28 +235,11 @@ fn a_damaged_record_is_reported_skipped_and_healed() {
     assert_eq!(store.usage(), usage, "healing counts nothing twice");
 }
 
-/// Flips one bit of each copy of these bytes in a file, and says how many there were.
-fn flip(path: &Path, bytes: &[u8]) -> usize {
-    let mut file = std::fs::read(path).unwrap();
-    let mut flipped = 0;
-    let mut from = 0;
-    while let Some(at) = file[from..]
-        .windows(bytes.len())
-        .position(|window| window == bytes)
-    {
-        file[from + at + bytes.len() / 2] ^= 0x10;
-        flipped += 1;
-        from = from + at + bytes.len();
-    }
-    std::fs::write(path, file).unwrap();
-    flipped
-}
-
 #[test]
 fn a_record_with_one_flipped_bit_can_be_removed_from_the_store_and_its_index() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("records.redb");
     for size in [50, 3000, 60_000] {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("records.redb");
         let damaged_record = record(7_777_777_777 + size as u64, size);
         let well = record(1, size);
         let mut store = open(&path).unwrap();
@@ -289,12 +247,8 @@ fn a_record_with_one_flipped_bit_can_be_removed_from_the_store_and_its_index() {
         store.put(Put::new(&well)).unwrap();
         store.flush().unwrap();
         drop(store);
-        let file = match size {
-            60_000 => folder.path().join("records.redb.bodies/00000000"),
-            _ => path.clone(),
-        };
         assert!(
-            flip(&file, &damaged_record.as_bytes()[..12]) > 0,
+            flip_below(folder.path(), &damaged_record.as_bytes()[..12]) > 0,
             "its bytes lie in the file"
         );
 
@@ -348,7 +302,7 @@ fn a_record_that_was_stored_again_meanwhile_is_not_discarded() {
     store.put(put(&record)).unwrap();
     store.flush().unwrap();
     drop(store);
-    assert!(flip(&path, &record.as_bytes()[..12]) > 0);
+    assert!(flip_below(&path, &record.as_bytes()[..12]) > 0);
     let mut store = open(&path).unwrap();
     assert!(store.reader().get(&record.slot()).is_err());
     store.put(put(&record)).unwrap();
@@ -395,14 +349,7 @@ fn a_new_due_time_does_not_write_the_value_again() {
         store.put(put(record)).unwrap();
     }
     store.flush().unwrap();
-    let size = || {
-        let packs = std::fs::read_dir(folder.path().join("records.redb.bodies")).unwrap();
-        let files = packs.map(|file| file.unwrap().path()).chain([path.clone()]);
-        files
-            .map(|file| file.metadata().unwrap().len())
-            .sum::<u64>()
-    };
-    let before = size();
+    let before = size_of(folder.path());
     for turn in 1..20 {
         for record in &records {
             store
@@ -411,23 +358,23 @@ fn a_new_due_time_does_not_write_the_value_again() {
         }
         store.flush().unwrap();
     }
-    let after = size();
+    let after = size_of(folder.path());
     assert!(after < before + (1 << 20), "from {before} to {after} bytes");
 }
 
 #[test]
-fn the_file_stays_small_while_records_come_and_go() {
+fn the_database_stays_small_while_records_come_and_go() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     let mut store = open(&path).unwrap();
     let mut sizes = Vec::new();
-    for turn in 0..12u64 {
+    for turn in 0..24u64 {
         for number in 0..400 {
-            store.put(put(&record(turn * 400 + number, 1000))).unwrap();
+            store.put(put(&record(turn * 400 + number, 3900))).unwrap();
             if turn > 0 {
                 assert!(
                     store
-                        .remove(&record((turn - 1) * 400 + number, 1000).slot())
+                        .remove(&record((turn - 1) * 400 + number, 3900).slot())
                         .unwrap()
                 );
             }
@@ -435,7 +382,11 @@ fn the_file_stays_small_while_records_come_and_go() {
                 store.flush().unwrap();
             }
         }
-        sizes.push(std::fs::metadata(&path).unwrap().len());
+        while store.needs_maintenance() {
+            store.maintain().unwrap();
+        }
+        sizes.push(store.disk_bytes());
     }
-    assert!(sizes[11] <= 2 * sizes[2], "{sizes:?}");
+    // The records of all turns take 40 MB.
+    assert!(sizes.iter().all(|size| *size < 12 << 20), "{sizes:?}");
 }

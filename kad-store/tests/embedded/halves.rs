@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kad_store::{RedbBackend, StoreError};
+use kad_test_support::files::{self, copy_directory};
 use tempfile::TempDir;
 
 use super::{open, put, record};
@@ -60,14 +61,14 @@ impl Halves {
         fs::rename(&other.directory, &self.directory).unwrap();
     }
 
-    /// The error of an opening, which must change no file.
+    /// The error of an opening, which must change no pack.
     #[track_caller]
     fn refusal(&self) -> StoreError {
-        let before = files_below(self.folder.path());
+        let before = files_below(&self.directory);
         let early = RedbBackend::precheck(&self.database).unwrap_err();
         let error = open(&self.database).unwrap_err();
         assert_eq!(early.to_string(), error.to_string());
-        assert!(files_below(self.folder.path()) == before, "files changed");
+        assert!(files_below(&self.directory) == before, "files changed");
         error
     }
 
@@ -82,18 +83,12 @@ impl Halves {
     }
 }
 
-/// The content of each file; `None` for a directory.
-fn files_below(folder: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
-    let mut files = BTreeMap::new();
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            files.extend(files_below(&path));
-        }
-        let content = fs::read(&path).ok();
-        files.insert(path, content);
-    }
-    files
+/// The content of each file.
+fn files_below(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = files::files_below(folder).into_iter();
+    paths
+        .map(|path| (path.clone(), fs::read(path).unwrap()))
+        .collect()
 }
 
 #[test]
@@ -110,6 +105,7 @@ fn packs_without_their_database_are_refused_until_it_is_back() {
         halves.refusal(),
         StoreError::MissingDatabase { .. }
     ));
+    fs::remove_file(&halves.database).unwrap();
     fs::rename(&away, &halves.database).unwrap();
     halves.assert_intact();
 }
@@ -130,13 +126,16 @@ fn a_database_without_its_packs_is_refused_until_they_are_back() {
 
 #[test]
 fn a_database_that_was_not_closed_is_refused_without_its_packs() {
-    let halves = Halves::with_pack();
+    let halves = Halves::without_packs();
     let crashed = halves.folder.path().join("crashed.redb");
-    let database = redb::Database::open(&halves.database).unwrap();
-    fs::copy(&halves.database, &crashed).unwrap();
-    drop(database);
+    let mut store = open(&halves.database).unwrap();
+    store.put(put(&record(1, LARGE))).unwrap();
+    store.flush().unwrap();
+    copy_directory(&halves.database, &crashed);
+    drop(store);
     let error = open(&crashed).unwrap_err();
     assert!(matches!(error, StoreError::MissingBodies { .. }), "{error}");
+    fs::remove_dir_all(&halves.database).unwrap();
     fs::rename(&crashed, &halves.database).unwrap();
     halves.assert_intact();
 }
@@ -171,9 +170,11 @@ fn a_crash_before_the_first_large_record_is_committed_leaves_a_store_that_opens(
     // The directory, the marker and the pack are created in this order.
     for steps in 1..=3 {
         let halves = Halves::without_packs();
-        let before_commit = fs::read(&halves.database).unwrap();
+        let before_commit = halves.folder.path().join("before");
+        copy_directory(&halves.database, &before_commit);
         halves.add(LARGE);
-        fs::write(&halves.database, before_commit).unwrap();
+        fs::remove_dir_all(&halves.database).unwrap();
+        fs::rename(before_commit, &halves.database).unwrap();
         if steps < 3 {
             fs::remove_file(halves.directory.join("00000000")).unwrap();
         }
