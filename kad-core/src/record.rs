@@ -317,7 +317,9 @@ impl Record {
         now: UnixTime,
     ) -> Result<Self, RecordError> {
         let digest = |unsigned: &[u8]| signed_digest(&rules.network, key, unsigned);
-        Self::verify(RawRecord::sign(author, fields, digest)?, rules, now)
+        let raw = RawRecord::sign(author, fields, digest)?;
+        // Verifying the signature would take twice as long as making it.
+        Self::check(raw, rules, now, |_, _, _| true)
     }
 
     /// Verifies a record: its kind, sizes and dates, and the hash, the signature or the check of its
@@ -326,6 +328,18 @@ impl Record {
     /// # Errors
     /// The first check that failed; see [`RecordError`].
     pub fn verify(raw: RawRecord, rules: &Rules, now: UnixTime) -> Result<Self, RecordError> {
+        Self::check(raw, rules, now, |raw, key, author| {
+            let (unsigned, signature) = raw.split_signature();
+            author.verifies(&signed_digest(&rules.network, key, unsigned), &signature)
+        })
+    }
+
+    fn check(
+        raw: RawRecord,
+        rules: &Rules,
+        now: UnixTime,
+        is_signed_by: impl FnOnce(&RawRecord, Key, crate::PublicKey) -> bool,
+    ) -> Result<Self, RecordError> {
         if !rules.types.contains(raw.kind()) {
             return Err(RecordError::UnknownKind);
         }
@@ -336,8 +350,7 @@ impl Record {
             verify_typed(&raw, id, rules, now)?;
         } else if let Some((author, issued)) = raw.author().zip(raw.issued()) {
             check_signed_dates(&raw, issued, rules, now)?;
-            let (unsigned, signature) = raw.split_signature();
-            if !author.verifies(&signed_digest(&rules.network, key, unsigned), &signature) {
+            if !is_signed_by(&raw, key, author) {
                 return Err(RecordError::BadSignature);
             }
         } else if raw.expiry() > now + rules.max_ttl {

@@ -189,7 +189,7 @@ impl Draft {
 }
 
 /// What a put has chosen for the record that it signs.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NextVersion {
     /// The version, unless the draft specifies one.
     pub(crate) version: u64,

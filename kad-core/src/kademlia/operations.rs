@@ -161,7 +161,8 @@ impl<A: Address> Kademlia<A> {
         writer: Writer,
         batch: Option<QueryId>,
     ) {
-        let put = Put::new(draft, options, writer, self.now).and_then(|put| {
+        let is_trusted = self.config.policy().trusts_peers;
+        let put = Put::new(draft, options, writer, is_trusted, self.now).and_then(|put| {
             if self.has_too_many_waiting(&put) {
                 return Err(PutErrorKind::RateLimited);
             }

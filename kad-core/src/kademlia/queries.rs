@@ -336,6 +336,7 @@ impl<A: Address> Kademlia<A> {
             lookup.ask_one_first();
         }
         let task = self.read_task(&lookup, request, read, Some(id), quorum);
+        let task = task.relying_on(self.prompt_voters(&lookup));
         (Task::FindValue(task), lookup)
     }
 

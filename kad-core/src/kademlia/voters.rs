@@ -17,6 +17,11 @@ use crate::routing::holders;
 use crate::slab::Handle;
 use crate::{Address, Contact, Duration, Kind, NodeId};
 
+/// A voter is *prompt* if it is in the same LAN, and has just answered. If it has died since, a read waits
+/// until its request is hedged.
+const MAX_PROMPT_RTT: Duration = Duration::from_millis(10);
+const MAX_PROMPT_SILENCE: Duration = Duration::from_millis(100);
+
 /// The progress of the first join.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
@@ -231,6 +236,18 @@ impl<A: Address> Kademlia<A> {
         voters.absence = self.absence();
         voters.awaited = self.awaited_nodes();
         voters
+    }
+
+    /// The prompt voters among the machines of a lookup in a cluster.
+    pub(super) fn prompt_voters(&self, lookup: &Lookup<A>) -> Vec<NodeId> {
+        let is_prompt = |id: &NodeId| {
+            self.table.get(*id).is_some_and(|entry| {
+                entry.failures == 0
+                    && entry.rtt.is_some_and(|rtt| rtt <= MAX_PROMPT_RTT)
+                    && self.now.monotonic.since(entry.last_seen) <= MAX_PROMPT_SILENCE
+            })
+        };
+        lookup.machines().filter(is_prompt).collect()
     }
 
     /// The reason to believe that there are storing nodes outside the routing table, if any.

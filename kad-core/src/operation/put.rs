@@ -102,10 +102,11 @@ impl<A: Address> Put<A> {
         draft: Draft,
         options: PutOptions,
         writer: Writer,
+        is_trusted: bool,
         now: Now,
     ) -> Result<Self, PutErrorKind> {
         Ok(Self {
-            attempt: Attempt::new(draft, options, writer, now)?,
+            attempt: Attempt::new(draft, options, writer, is_trusted, now)?,
             was_leased: false,
             state: State::Queued,
         })
@@ -182,14 +183,9 @@ impl<A: Address> Put<A> {
     ) -> Step<Result<Written<A>, PutError>> {
         let next = match (mem::replace(&mut self.state, State::Queued), reply) {
             (State::Queued, _) => {
-                let has_own_dates = matches!(
-                    self.attempt.draft,
-                    Draft::Pair { .. } | Draft::Signed { .. }
-                );
-                self.attempt.lifetime.is_trusted = cx.config.policy().trusts_peers;
-                if has_own_dates && self.attempt.lifetime.is_trusted {
-                    self.attempt.lifetime.permanence = Permanence::Expected;
-                }
+                let attempt = &mut self.attempt;
+                let is_trusted = cx.config.policy().trusts_peers;
+                attempt.lifetime.set_trusted(&attempt.draft, is_trusted);
                 self.check_clock(false, cx)
             }
             (State::ReadingClocks, _) => self.check_clock(true, cx),

@@ -78,6 +78,8 @@ pub(crate) struct FindValueTask<A> {
     read: Read,
     policy: ReadPolicy,
     voters: Voters,
+    /// Voters that are unlikely to delay the read. Emptied once any other peer is asked.
+    prompt_voters: Vec<NodeId>,
     /// The peers that have answered.
     answers: BTreeMap<NodeId, (Contact<A>, Coverage)>,
     /// The answer of the local store; `None` if the store has failed.
@@ -136,6 +138,7 @@ impl<A: Address> FindValueTask<A> {
             cursor: is_page.then(Cursor::default),
             policy,
             voters,
+            prompt_voters: Vec::new(),
             answers: BTreeMap::new(),
             local_answer: None,
             has_all_seeds: false,
@@ -155,6 +158,12 @@ impl<A: Address> FindValueTask<A> {
         }
     }
 
+    /// Lets the read of a holder in a cluster send no spare requests while it asks only these voters.
+    pub(crate) fn relying_on(mut self, prompt_voters: Vec<NodeId>) -> Self {
+        self.prompt_voters = prompt_voters;
+        self
+    }
+
     /// Limits the read to the first subkeys after the start of its request.
     pub(crate) fn one_page(mut self) -> Self {
         self.cursor = Some(Cursor::default());
@@ -171,6 +180,10 @@ impl<A: Address> FindValueTask<A> {
 
     /// The first request to a peer.
     fn ask(&mut self, peer: Contact<A>, lookup: &Lookup<A>) -> QueryAction<A> {
+        if !self.prompt_voters.contains(&peer.id) {
+            self.prompt_voters.clear();
+        }
+
         let mut request = self.request;
         if request.want == Want::Record {
             request.want = self.digests.ask(peer.id, lookup);

@@ -81,6 +81,8 @@ pub struct Storage {
     health: Arc<Health>,
     /// Whether the store has no backend, so that its calls never block.
     pub(super) is_in_memory: bool,
+    /// Whether the database is in the data directory.
+    pub(super) is_embedded: bool,
     /// Set to true to let the writer finish. Closed once it has released the store.
     is_closing: watch::Sender<bool>,
     /// The records with versions that readers see since the latest flushes.
@@ -94,12 +96,14 @@ impl Storage {
         let (writes, waiting) = mpsc::channel(MAX_WAITING);
         let (is_closing, closing) = watch::channel(false);
         let has_quotas = parts.store.limits().has_quotas;
+        let is_embedded = parts.file.is_some();
         let writer = Writer::new(parts);
         let storage = Self {
             writes,
             waiting_bytes: WaitingBytes::new(MAX_WAITING_BYTES, has_quotas),
             health: writer.health.clone(),
             is_in_memory: writer.is_in_memory,
+            is_embedded,
             is_closing,
             change_log: writer.change_log.subscribe(),
             unrestorable: AtomicUsize::new(0),

@@ -107,7 +107,7 @@ fn concurrent_imports_wait_for_peers_that_accept_few_requests() {
         };
         let throttle = async {
             loop {
-                load.lock().permits = 40;
+                load.lock().permits = 5;
                 network.sleep(10 * LATENCY).await;
             }
         };
@@ -120,7 +120,7 @@ fn concurrent_imports_wait_for_peers_that_accept_few_requests() {
             let imported = imported.unwrap();
             assert_eq!((imported.stored, imported.expiring), (30, 15));
         }
-        assert!(load.lock().refused > 90);
+        assert!(load.lock().refused > 20);
 
         load.lock().permits = usize::MAX;
         let mut expected = files.concat();

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
+use futures::future::join_all;
+use kad_core::{Keypair, Record, SignedVersion};
 use kad_node::testing::{self, Network};
 use kad_node::{
     Decision, Entry, Kind, ModePolicy, NetworkKind, Node, RecordOrigin, Validator, topic_key,
@@ -185,6 +188,98 @@ fn a_read_finds_the_last_replica_of_a_pair() {
         let reads = others.iter().map(|node| node.get("key").allow_stale(true));
         for pair in futures::future::join_all(reads).await {
             assert_eq!(pair.unwrap().unwrap().value, "value");
+        }
+    });
+}
+
+/// Three voters in a LAN.
+async fn start_cluster_in_lan(network: &Network) -> Vec<Node> {
+    let latency = Duration::from_millis(1);
+    network.set_latency(latency..=latency);
+    let builder = Node::builder().network_kind(NetworkKind::Cluster);
+    let nodes = network.start_many(3, builder).await.unwrap();
+    network.sleep(MINUTE).await;
+    nodes
+}
+
+/// The requests that these nodes have received.
+async fn requests_received(nodes: &[Node]) -> u64 {
+    let mut requests = 0;
+    for node in nodes {
+        requests += node
+            .diagnostics()
+            .stats()
+            .await
+            .unwrap()
+            .core
+            .requests_received;
+    }
+    requests
+}
+
+#[test]
+fn a_read_at_one_of_three_busy_voters_sends_one_request() {
+    testing::run(1, async |network| {
+        let nodes = start_cluster_in_lan(&network).await;
+        nodes[0].put("key", "value").wait_for_all().await.unwrap();
+
+        let before = requests_received(&nodes[1..]).await;
+        for _ in 0..100 {
+            assert!(nodes[0].get("key").await.unwrap().unwrap().is_confirmed);
+        }
+        let requests = requests_received(&nodes[1..]).await - before;
+        assert!((100..110).contains(&requests), "{requests}");
+
+        // The voter that these reads have asked is one of the two.
+        for dead in &nodes[1..] {
+            network.disconnect(dead);
+            let began = network.elapsed();
+            for _ in 0..100 {
+                assert!(nodes[0].get("key").await.unwrap().unwrap().is_confirmed);
+            }
+            let took = network.elapsed() - began;
+            assert!(took < Duration::from_millis(500), "{took:?}");
+            network.reconnect(dead);
+            network.sleep(MINUTE).await;
+            nodes[0].put("key", "value").wait_for_all().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn concurrent_puts_share_their_requests_and_each_gets_its_own_verdict() {
+    testing::run(2, async |network| {
+        let nodes = start_cluster_in_lan(&network).await;
+        let before = requests_received(&nodes[1..]).await;
+        let puts = (0..40).map(|number| nodes[0].put(number.to_string(), "value").wait_for_all());
+        for stored in join_all(puts.map(IntoFuture::into_future)).await {
+            assert_eq!(stored.unwrap().replicas.replicas, 3);
+        }
+        let requests = requests_received(&nodes[1..]).await - before;
+        assert!(requests <= 20, "{requests} requests for 80 replicas");
+
+        // Finished records are sent without a read, so only the holders can refuse the old version.
+        let rules = nodes[0].rules();
+        let owner = Keypair::from_secret(&[1; 32]);
+        let record = |salt: u8, version| {
+            let draft = SignedVersion {
+                salt: &[salt],
+                version,
+                issued: network.now(),
+                expiry: network.now() + Duration::from_secs(3600),
+                value: Some(b"value"),
+            };
+            Record::signed(&owner, &draft, rules, network.now()).unwrap()
+        };
+        nodes[0]
+            .put_record(record(3, 2))
+            .wait_for_all()
+            .await
+            .unwrap();
+        let puts = (0..8).map(|salt| nodes[0].put_record(record(salt, 1)).wait_for_all());
+        let results = join_all(puts.map(IntoFuture::into_future)).await;
+        for (salt, result) in results.iter().enumerate() {
+            assert_eq!(result.is_ok(), salt != 3, "{salt}: {result:?}");
         }
     });
 }

@@ -2,7 +2,7 @@
 
 use alloc::boxed::Box;
 
-use super::lifetime::{Lifetime, Permanence};
+use super::lifetime::Lifetime;
 use crate::config::QUERY_TIMEOUT;
 use crate::interface::draft::{Draft, NextVersion, PutOptions, Writer};
 use crate::interface::put_error::PutErrorKind;
@@ -24,6 +24,8 @@ pub(super) struct Attempt {
     has_clock_of_peers: bool,
     /// The latest version that this put has signed.
     pub(super) record: Record,
+    /// What was chosen for that version.
+    chosen: NextVersion,
     /// The newest known version before this put.
     pub(super) previous: Option<Record>,
     /// Whether the only condition of the put is the signed condition of its finished record.
@@ -43,21 +45,22 @@ impl Attempt {
         draft: Draft,
         mut options: PutOptions,
         writer: Writer,
+        is_trusted: bool,
         now: Now,
     ) -> Result<Self, PutErrorKind> {
         let rules = &writer.rules;
-        let lifetime = Lifetime::new(&draft, &options, rules, now.unix)?;
+        let lifetime = Lifetime::new(&draft, &options, rules, is_trusted, now.unix)?;
         options.republish = lifetime.needs_republishing(&options);
 
-        // Signing checks the draft against the network's rules. The record is signed again later if
-        // the put has to wait or finds a predecessor.
+        // Signing checks the draft against the network's rules. The record is signed again only if
+        // the put has to wait, or if a predecessor changes its version or its dates.
         let clock = writer.clock.unwrap_or_else(|| now.unix.since_epoch());
         let (issued, ttl) = lifetime.dates(now.unix);
         let first = NextVersion {
             version: next_version_number(0, clock),
             issued,
             ttl,
-            outlives: now.unix + rules.max_ttl,
+            outlives: lifetime.kept_until(None, options.republish, now.unix),
             terms: Terms {
                 has_horizon: options.horizon.is_some(),
                 condition: None,
@@ -104,6 +107,7 @@ impl Attempt {
             started: (clock, now.monotonic),
             has_clock_of_peers: false,
             record,
+            chosen: first,
             previous: None,
             is_restoring,
             is_blind: false,
@@ -131,8 +135,14 @@ impl Attempt {
                 condition: self.options.expected.filter(|_| !self.lifetime.is_trusted),
             },
         };
-        let rules = &self.writer.rules;
-        self.record = self.draft.sign(self.previous.as_ref(), next, rules)?;
+
+        // Only a signed record takes anything else from its predecessor.
+        let follows = self.previous.is_some() && matches!(self.draft, Draft::Signed { .. });
+        if next != self.chosen || follows {
+            let rules = &self.writer.rules;
+            self.record = self.draft.sign(self.previous.as_ref(), next, rules)?;
+            self.chosen = next;
+        }
         self.set_expiry(now.unix)
     }
 
@@ -192,15 +202,10 @@ impl Attempt {
         self.has_clock_of_peers = true;
     }
 
-    /// Signs the first version again if it has to follow a cached version, needs the expiry of trusted nodes,
-    /// or has lost part of its TTL while the put was waiting.
+    /// Brings the first version up to date: it may have to follow a cached version, or may have lost part
+    /// of its TTL while the put was waiting.
     pub(super) fn refresh(&mut self, now: Now) -> Result<(), PutErrorKind> {
-        let cached = self.previous_version();
-        let has_waited = now.monotonic > self.started.1;
-        if cached.is_some() || self.lifetime.permanence == Permanence::Expected || has_waited {
-            return self.sign(cached.unwrap_or(0), now);
-        }
-        self.set_expiry(now.unix)
+        self.sign(self.previous_version().unwrap_or(0), now)
     }
 
     /// The request to send the record to its holders.

@@ -44,6 +44,7 @@ impl Lifetime {
         draft: &Draft,
         options: &PutOptions,
         rules: &Rules,
+        is_trusted: bool,
         now: UnixTime,
     ) -> Result<Self, PutErrorKind> {
         check_horizon(draft, options)?;
@@ -62,7 +63,7 @@ impl Lifetime {
                 .or(options.horizon)
                 .unwrap_or_else(|| DEFAULT_TTL.min(rules.max_ttl)),
         };
-        let lifetime = Self {
+        let mut lifetime = Self {
             ttl,
             max_ttl: rules.max_ttl,
             is_unlimited,
@@ -72,6 +73,7 @@ impl Lifetime {
             is_trusted: false,
             outlives: UnixTime::default(),
         };
+        lifetime.set_trusted(draft, is_trusted);
 
         // A finished record may be a marker, or may be close to its horizon.
         if let Draft::Record(record) = draft
@@ -100,6 +102,17 @@ impl Lifetime {
             return Err(RecordError::BadTtl.into());
         }
         Ok(lifetime)
+    }
+
+    /// Takes the kind of network, which a node may learn only while the put waits for its join.
+    pub(super) const fn set_trusted(&mut self, draft: &Draft, is_trusted: bool) {
+        let has_own_dates = matches!(draft, Draft::Pair { .. } | Draft::Signed { .. });
+        self.is_trusted = is_trusted;
+        self.permanence = if has_own_dates && is_trusted {
+            Permanence::Expected
+        } else {
+            Permanence::Unavailable
+        };
     }
 
     /// Whether the record needs a lease unless it is permanent.

@@ -119,10 +119,13 @@ impl<A: Address> FindValueTask<A> {
         {
             return false;
         }
-        // A cluster asks all holders at once, so that no read waits for a dead minority.
-        if self.voters.named.is_some() && self.policy.quorum.is_none() {
+        // A cluster asks all holders concurrently, so that no read waits for a dead minority. A read that
+        // has the record needs only confirmations, which prompt voters give.
+        let is_of_cluster = self.voters.named.is_some() && self.policy.quorum.is_none();
+        if is_of_cluster && (self.prompt_voters.is_empty() || self.holders.is_empty()) {
             return false;
         }
+        let spare = if is_of_cluster { 0 } else { SPARE_REQUESTS };
         let pending = lookup.pending_among_closest();
         let claims = self.digests.timely_claims();
         let claims = claims.filter(|&peer| lookup.is_among_closest(peer)).count();
@@ -132,7 +135,8 @@ impl<A: Address> FindValueTask<A> {
             .policy
             .quorum
             .unwrap_or_else(|| self.policy.quorums().read);
-        if pending + claims == 0 || pending + claims + self.holders.len() < quorum {
+        let is_too_few = !is_of_cluster && pending + claims + self.holders.len() < quorum;
+        if pending + claims == 0 || is_too_few {
             return false;
         }
 
@@ -145,7 +149,7 @@ impl<A: Address> FindValueTask<A> {
             return false;
         }
         let missing = (shortfall.needed - shortfall.received).saturating_sub(claims);
-        missing == 0 || pending >= missing.saturating_add(SPARE_REQUESTS)
+        missing == 0 || pending >= missing.saturating_add(spare)
     }
 
     /// Whether nodes that should hold the key have answered, and no node has any record.

@@ -16,29 +16,32 @@ mod checks;
 mod effects;
 mod exclusion;
 mod reads;
+mod recent;
+mod requests;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kad_core::limits::Source;
 use kad_core::protocol::{Call, CallAnswer, Failure, Request};
 use kad_core::{
     Command, Contact, Event, Input, Kademlia, Keypair, NodeId, Outbox, QueryId, Record, ReplyId,
-    RequestId, StoreId, UnixTime, Verdict,
+    RequestId, StoreId, StoreReply, UnixTime, Verdict,
 };
 use kad_net::admission::PeerGuard;
 use kad_net::nat::reachability::{Mode, ModePolicy};
 use kad_net::quic::NodeAddress;
 use kad_store::Reader;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 use tracing::Span;
 
 use self::reads::{Answer, MAX_READS, Query, Reading};
+use self::recent::RecentRecords;
+use self::requests::RequestTask;
 use super::join_state::{JoinState, RecentContacts, TableState};
 use super::mode_choice::ModeChoice;
 use super::refusals::Exchange;
@@ -155,7 +158,9 @@ pub(crate) struct Driver {
     completions: mpsc::Sender<Completion>,
     queries: BTreeMap<QueryId, Query>,
     /// The tasks of requests in flight; the state machine limits their number.
-    requests: BTreeMap<RequestId, AbortHandle>,
+    requests: BTreeMap<RequestId, Arc<RequestTask>>,
+    /// The latest STORE for each voter, which may still take further records.
+    open_stores: BTreeMap<NodeId, Weak<RequestTask>>,
     /// Requests that wait for their response; the transport limits those of peers.
     replies: BTreeMap<ReplyId, PendingReply>,
     /// Keeps the metadata and the verdicts of the contacts of the routing table.
@@ -166,6 +171,8 @@ pub(crate) struct Driver {
     page_reads: Arc<FairQueue>,
     /// Limits all other reads.
     reads: Arc<FairQueue>,
+    /// `None` unless the store is the embedded store, which no other program changes.
+    recent: Option<RecentRecords>,
     /// The subnet of the request that the state machine is handling, which waits for the reads that
     /// begin meanwhile. [`Source::UNKNOWN`] during other inputs.
     requester: Source,
@@ -183,12 +190,14 @@ impl Driver {
         let _accepting = TaskGuard::spawn(parts.tasks.lasting("transport", accepting));
         let page_reads = FairQueue::new(parts.rpc.environment.half_of_the_cores());
         let mut driver = Self {
+            recent: parts.storage.is_embedded.then(RecentRecords::new),
             parts,
             outbox: Outbox::new(),
             deadline: Instant::now(),
             completions,
             queries: BTreeMap::new(),
             requests: BTreeMap::new(),
+            open_stores: BTreeMap::new(),
             replies: BTreeMap::new(),
             guards: BTreeMap::new(),
             next_reply: 0,
@@ -278,7 +287,17 @@ impl Driver {
             Completion::FailedRead(query, id, error) => {
                 return self.on_failed_read(query, id, error);
             }
-            Completion::Input(input) => return self.feed(input),
+            Completion::Input(input) => {
+                if let Input::Store {
+                    reply: StoreReply::Found { found, .. },
+                    ..
+                } = &input
+                    && let Some(recent) = &mut self.recent
+                {
+                    recent.on_read(found);
+                }
+                return self.feed(input);
+            }
         };
         self.requests.remove(&id);
         match result {
@@ -405,9 +424,7 @@ impl Driver {
 
     /// Cancels queries and requests in flight.
     fn stop(mut self) -> Kademlia<NodeAddress> {
-        for request in self.requests.values() {
-            request.abort();
-        }
+        self.requests.clear();
         // Dropping the senders notifies the callers.
         self.queries.clear();
         self.parts.machine

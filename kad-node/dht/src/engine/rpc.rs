@@ -85,6 +85,7 @@ impl Incoming {
 }
 
 /// A decoded response of a peer.
+#[derive(Clone)]
 pub(super) struct VerifiedResponse {
     pub(super) response: Response<NodeAddress>,
     pub(super) rtt: Option<Duration>,

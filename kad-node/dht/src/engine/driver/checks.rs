@@ -10,7 +10,14 @@ use super::{Completion, Driver};
 use crate::{Decision, NodeError, RecordOrigin};
 
 impl Driver {
-    pub(super) fn check(&self, id: StoreId, record: Record, purpose: Check) {
+    /// Returns the reply, unless it needs the validator or the store and so arrives later.
+    pub(super) fn check(&self, id: StoreId, record: Record, purpose: Check) -> Option<StoreReply> {
+        let policy = &self.parts.rpc.policy;
+        let may_be_leased = purpose == Check::Lease && self.parts.reader.may_hold(record.key());
+        if !policy.has_validator() && !policy.denied().has_record(&record) && !may_be_leased {
+            return Some(StoreReply::Checked(Approval::Accepted { is_leased: false }));
+        }
+
         let rpc = self.parts.rpc.clone();
         let reader = self.parts.reader.clone();
         let (origin, sender) = match purpose {
@@ -37,6 +44,7 @@ impl Driver {
             };
             Ok(StoreReply::Checked(approval))
         });
+        None
     }
 
     pub(super) fn end_lease(&self, id: StoreId, slot: Slot) {

@@ -1,21 +1,17 @@
 //! Executes the outputs of the state machine.
 
-use std::panic::AssertUnwindSafe;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use kad_core::driver::Origin;
-use kad_core::protocol::{Failure, Request, Response};
+use kad_core::protocol::{FindValue, Response};
 use kad_core::{
-    Contact, Event, Input, Now, Output, Record, ReplyId, RequestId, StoreId, StoreOp, StoreReply,
-    UnixTime, Verdict,
+    Event, Input, Now, Output, Record, ReplyId, StoreId, StoreOp, StoreReply, UnixTime, Verdict,
 };
 use kad_net::quic::NodeAddress;
-use kad_net::{Reply as _, Transport, WireAddress as _};
+use kad_net::{Reply as _, Transport};
 use kad_store::Store;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Completion, Driver, PendingReply};
@@ -31,56 +27,13 @@ impl Driver {
         while let Some(output) = self.outbox.pop() {
             match output {
                 Output::Request { id, to, request } => self.request(id, to, request),
-                Output::Cancel { id } => {
-                    if let Some(request) = self.requests.remove(&id) {
-                        request.abort();
-                    }
-                }
+                Output::Cancel { id } => drop(self.requests.remove(&id)),
                 Output::Response { reply_to, response } => self.respond(reply_to, response),
                 Output::Store { id, op } => self.store(now, id, op),
                 Output::Event(event) => self.emit(event),
                 Output::Deadline(at) => self.deadline = self.parts.clock.at(at),
             }
         }
-    }
-
-    fn request(&mut self, id: RequestId, to: Contact<NodeAddress>, request: Request) {
-        let rpc = self.parts.rpc.clone();
-        let completions = self.completions.clone();
-        let client_mode = self.parts.machine.is_client();
-        let needs_host = to.address.locator().is_some() && self.parts.machine.needs_hosts();
-        let known = self.parts.machine.table().get(to.id);
-        let is_proven = known.is_some_and(|entry| *entry.contact == to);
-        let exchange = async move {
-            // An open network gives no replica to a relayed peer.
-            if needs_host && let Err(failure) = Box::pin(rpc.check_host(&to)).await {
-                let _ = completions
-                    .send(Completion::Request(id, Err(failure)))
-                    .await;
-                return;
-            }
-
-            let (reporter, mut progress) = watch::channel(false);
-            let report = |sent| {
-                reporter.send_replace(sent);
-            };
-            let response = rpc.request(&to, is_proven, client_mode, &request, &report);
-            let mut response = pin!(AssertUnwindSafe(response).catch_unwind());
-            let result = loop {
-                tokio::select! {
-                    biased;
-                    result = &mut response => break result.unwrap_or(Err(Failure::Local)),
-                    Ok(()) = progress.changed() => {
-                        let sent = *progress.borrow_and_update();
-                        let _ = completions.send(Completion::Input(Input::Progress { id, sent })).await;
-                    }
-                }
-            };
-            // The driver may have stopped.
-            let _ = completions.send(Completion::Request(id, result)).await;
-        };
-        let task = self.parts.machine.in_span_of(id, || spans::spawn(exchange));
-        self.requests.insert(id, task.abort_handle());
     }
 
     fn respond(&mut self, reply_to: ReplyId, mut response: Response<NodeAddress>) {
@@ -131,6 +84,9 @@ impl Driver {
                 next: None,
                 coverage: reader.coverage(query.key, query.kind, now.unix),
             }),
+            StoreOp::Get { query, .. } if let Some(reply) = self.recent_reply(&query, now.unix) => {
+                Some(reply)
+            }
             // The state machine sends `Due` and `Expire` every minute. Avoid waking an idle store
             // when there is nothing to do.
             StoreOp::Due(_) if storage.stats().leased_bytes == 0 => {
@@ -144,6 +100,9 @@ impl Driver {
                 origin,
                 latest_clock,
             } => {
+                if let Some(recent) = &mut self.recent {
+                    recent.on_put(&entries);
+                }
                 let is_queued = storage.put(entries, origin, latest_clock, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
@@ -189,7 +148,7 @@ impl Driver {
                 };
                 (!storage.run(load, self.on_written(id))).then_some(StoreReply::Failed)
             }
-            StoreOp::Check { record, purpose } => return self.check(id, record, purpose),
+            StoreOp::Check { record, purpose } => self.check(id, record, purpose),
             StoreOp::Release { slot, ended_by } => {
                 let release = move |store: &mut Store| {
                     store
@@ -209,6 +168,17 @@ impl Driver {
             let input = Input::Store { id, reply };
             self.parts.machine.handle(now, input, &mut self.outbox);
         }
+    }
+
+    /// The reply to a read from the cache, unless the validator has to see the record, or the store fails.
+    fn recent_reply(&self, query: &FindValue, now: UnixTime) -> Option<StoreReply> {
+        let policy = &self.parts.rpc.policy;
+        let reply = self
+            .recent
+            .as_ref()?
+            .answer(&self.parts.reader, query, now)?;
+        let is_usable = !policy.has_validator() && self.parts.storage.error().is_none();
+        is_usable.then(|| policy.filter_reply(reply))
     }
 
     /// Leases a record without publishing it.

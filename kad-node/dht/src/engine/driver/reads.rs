@@ -7,10 +7,14 @@
 //! the only replica look absent. Neither must a failed read: if no peer has the record, the caller
 //! gets the error of the store.
 
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use kad_core::outcome::{Finished, QueryStats};
 use kad_core::protocol::CallAnswer;
 use kad_core::record::Slot;
@@ -22,13 +26,12 @@ use kad_net::quic::NodeAddress;
 use kad_store::StoreError;
 use kad_store::answer::{self, Damage};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinError, JoinHandle};
 use tokio::time::timeout;
 use tracing::Span;
 
 use super::{Completion, Driver};
 use crate::environment::run_in_place;
-use crate::error::NodeError;
+use crate::error::{NodeError, panic_message};
 use crate::spans;
 use crate::storage::Storage;
 
@@ -39,8 +42,8 @@ pub(super) const MAX_READS: usize = 64;
 /// The time after which a read counts as slow.
 const SLOW_READ: Duration = Duration::from_millis(500);
 
-/// A running read of the store.
-pub(super) type Reading = JoinHandle<Result<StoreReply, NodeError>>;
+/// A read of the store.
+pub(super) type Reading = BoxFuture<'static, Result<StoreReply, NodeError>>;
 
 /// Takes the event that ends a query, or the error of its local read.
 pub(crate) type Answer = oneshot::Sender<Result<Event<NodeAddress>, NodeError>>;
@@ -197,24 +200,21 @@ impl Driver {
             .as_ref()
             .is_some_and(|query| query.repeatable.is_some());
         let earlier = query.and_then(|query| query.slow_read.take());
-        let mut reading = earlier.unwrap_or_else(|| self.start_reading(op, now, is_repeatable));
+        let done = move |result: Result<StoreReply, NodeError>| match (result, operation) {
+            (Err(error), Some(query)) => Completion::FailedRead(query, id, error),
+            (result, _) => Completion::Input(Input::Store {
+                id,
+                reply: result.unwrap_or(StoreReply::Failed),
+            }),
+        };
+        let mut reading = earlier.unwrap_or_else(|| self.reading(op, now, is_repeatable));
+
         let completions = self.completions.clone();
-        tokio::spawn(async move {
-            let done = |ended: Result<Result<StoreReply, NodeError>, JoinError>| {
-                let result =
-                    ended.unwrap_or_else(|error| Err(NodeError::Panicked(error.to_string())));
-                match (result, operation) {
-                    (Err(error), Some(query)) => Completion::FailedRead(query, id, error),
-                    (result, _) => Completion::Input(Input::Store {
-                        id,
-                        reply: result.unwrap_or(StoreReply::Failed),
-                    }),
-                }
-            };
+        spans::spawn(async move {
             let completion = match operation {
                 Some(query) if is_repeatable => match timeout(SLOW_READ, &mut reading).await {
-                    Ok(ended) => done(ended),
-                    Err(_) => Completion::SlowRead(query, id, reading),
+                    Ok(result) => done(result),
+                    Err(_) => Completion::SlowRead(query, id, in_background(reading)),
                 },
                 _ => done(reading.await),
             };
@@ -223,13 +223,13 @@ impl Driver {
         });
     }
 
-    /// Starts a store read. It runs on a blocking thread, unless it gets a single record from an
+    /// A store read. It runs on a blocking thread, unless it gets a single record from an
     /// in-memory store.
     ///
     /// A slow read fails if the store is unresponsive, so that its query can ask the peers instead.
     /// A repeatable query asks the peers anyway, so its read fails only after a store call has
     /// timed out.
-    fn start_reading(&self, op: StoreOp, now: UnixTime, is_repeatable: bool) -> Reading {
+    fn reading(&self, op: StoreOp, now: UnixTime, is_repeatable: bool) -> Reading {
         let reader = self.parts.reader.clone();
         let storage = self.parts.storage.clone();
         let rules = self.parts.rpc.codec.rules().clone();
@@ -273,7 +273,7 @@ impl Driver {
         };
 
         // The timeout does not cancel the read. It only wakes this task to check on the store.
-        spans::spawn(async move {
+        let watched = async move {
             let mut read = pin!(read);
             loop {
                 match timeout(SLOW_READ, &mut read).await {
@@ -295,8 +295,18 @@ impl Driver {
                     Err(_) => {}
                 }
             }
-        })
+        };
+        let panicked =
+            |panic: Box<dyn Any + Send>| Err(NodeError::Panicked(panic_message(&*panic)));
+        let caught = AssertUnwindSafe(watched).catch_unwind();
+        Box::pin(caught.map(move |result| result.unwrap_or_else(panicked)))
     }
+}
+
+/// Lets a read go on while nothing waits for it.
+fn in_background(reading: Reading) -> Reading {
+    let task = spans::spawn(reading);
+    Box::pin(async { task.await.unwrap_or(Err(NodeError::Stopped)) })
 }
 
 /// Lets the writer flag unreadable records, so that they are fetched again. Records that only break
