@@ -4,6 +4,7 @@ import asyncio
 import time
 from argparse import Namespace as Options
 from collections import defaultdict
+from collections.abc import Sequence
 from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
 from statistics import median
@@ -35,7 +36,8 @@ def dead_minority(testbed: Testbed, options: Options) -> Table:
         directories = [testbed.directory / f"node{number}of{size}" for number in range(size)]
         dead = (size - 1) // 2
         with ExitStack() as stack:
-            daemons = _start_cluster(testbed, stack, directories)
+            command = [*testbed.with_delays(send_ms=RTT_MS // 2), testbed.program]
+            daemons = start_cluster(testbed, stack, testbed.add_machine(), directories, command)
             samples = asyncio.run(_kill_and_measure(daemons[:dead], directories[dead:]))
 
         for kind, round_trips in sorted(samples.items()):
@@ -43,16 +45,21 @@ def dead_minority(testbed: Testbed, options: Options) -> Table:
     return table
 
 
-def _start_cluster(testbed: Testbed, stack: ExitStack, directories: list[Path]) -> list[Daemon]:
-    machine = testbed.add_machine()
-    command = [*testbed.with_delays(send_ms=RTT_MS // 2), testbed.program]
+def start_cluster(
+    testbed: Testbed,
+    stack: ExitStack,
+    machine: Machine,
+    directories: list[Path],
+    command: list[str],
+    first_flags: Sequence[str] = (),
+) -> list[Daemon]:
+    """Starts a daemon on loopback for each directory, and waits until all of them vote."""
     config = testbed.directory / "cluster.toml"
     config.write_text(CONFIG)
     daemons = []
     for number, directory in enumerate(directories):
         flags = ["--data", directory, "--network-kind", "cluster", "--listen", f"127.0.0.1:{FIRST_NODE_PORT + number}"]
-        if number > 0:
-            flags += ["--bootstrap", f"127.0.0.1:{FIRST_NODE_PORT}"]
+        flags += ["--bootstrap", f"127.0.0.1:{FIRST_NODE_PORT}"] if number > 0 else first_flags
         daemons.append(stack.enter_context(Daemon(machine.namespace, command, "--config", config, *flags)))
 
     time.sleep(SETTLE_SECONDS)

@@ -32,7 +32,7 @@ SETTLE_SECONDS, IDLE_SECONDS = 40, 60
 
 
 def syncs(testbed: Testbed, options: Options) -> Table:
-    """Counts the syncs in series from the median time of a put. A commit of the embedded store has two syncs."""
+    """Counts the syncs in series from the median time of a put. A commit of the embedded store has one sync."""
     command = [*testbed.with_delays(sync_ms=SYNC_MS), testbed.program]
     directories = [testbed.directory / f"node{number}" for number in range(DAEMONS)]
     with ExitStack() as stack:

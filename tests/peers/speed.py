@@ -21,13 +21,16 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "netns"))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "kad-node/python"))
 
+import beside_etcd
 import checkout
 import clusters
 import daemons
+import interfaces
 import networks
 import pairs
 import results
 import space
+import stores
 import transfers
 from lab.namespace import LabError
 from lab.requirements import check_machine, program
@@ -46,6 +49,9 @@ ROWS = {
     "dead-node": transfers.dead_node,
     "small-files": space.small_files,
     "large-store": space.large_store,
+    "imports": stores.imports,
+    "interfaces": interfaces.interfaces,
+    "beside-etcd": beside_etcd.beside_etcd,
     "syncs": daemons.syncs,
     "idle-members": daemons.idle_members,
     "dead-minority": clusters.dead_minority,
@@ -65,6 +71,8 @@ ROWS = {
 LONG_ROWS = (
     "slow-link",
     "large-store",
+    "imports",
+    "interfaces",
     "small-values",
     *results.PAIR_ROWS,
     "internet-100ms",
@@ -97,6 +105,8 @@ def parse_options() -> argparse.Namespace:
         ("--store-size", "10GB", "large-store"),
     ):
         add(flag, type=parse_size, default=default, metavar="SIZE", help=f"size for {meaning} [default: {default}]")
+    pairs = "pairs in the store of imports and interfaces; repeat the flag for several sizes [default: 10000, 1000000]"
+    add("--pairs", type=int, action="append", metavar="N", help=pairs)
     add("--fast-rate", type=int, metavar="MBIT", help="Mbit/s of link-100ms [default: the most that the link carries]")
     add("--nodes", type=int, metavar="N", help="nodes of the rows from small-values on [default: 100 to 1000]")
     add(
@@ -108,6 +118,7 @@ def parse_options() -> argparse.Namespace:
     add("--lab", default="speed", metavar="NAME", help="name of the network namespaces [default: %(default)s]")
     parser.set_defaults(json=results.TARGET / "speed.json", peers_target=results.TARGET / "peers")
     options = parser.parse_intermixed_args()
+    options.pairs = options.pairs or [10**4, 10**6]
     if options.rows == ["all"]:
         options.rows = list(ROWS)
     elif options.rows == ["pairs"]:
