@@ -28,6 +28,7 @@ mod database;
 mod directory;
 mod from_10;
 mod header;
+mod journal;
 mod location;
 mod marker;
 mod opening;

@@ -159,40 +159,116 @@ fn a_check_on_opening_notices_a_damaged_block() {
     assert!(matches!(error, StoreError::Corrupt { .. }), "{error:?}");
 }
 
+/// An open store with three commits of one record each, and the bytes of these commits in its journal.
+fn with_three_commits(path: &Path) -> (Store, [Vec<u8>; 3]) {
+    let mut store = open(path).unwrap();
+    let mut length = 0;
+    let commits = [0, 1, 2].map(|number| {
+        store.put(put(&record(number, 600))).unwrap();
+        store.flush().unwrap();
+        let journal = std::fs::read(path.join("0.jnl")).unwrap();
+        journal[std::mem::replace(&mut length, journal.len())..].to_vec()
+    });
+    (store, commits)
+}
+
+/// Opens a copy of an open store with these journals. Returns the number of its records, or `None` if it
+/// is refused. A refusal must not change a journal that has an intact commit.
+fn open_after_crash(path: &Path, journals: &[&[u8]]) -> Option<u64> {
+    let crashed = tempfile::tempdir().unwrap();
+    let copy = crashed.path().join("records.redb");
+    copy_directory(path, &copy);
+    let file = |number: usize| copy.join(format!("{number}.jnl"));
+    std::fs::remove_file(file(0)).unwrap();
+    for (number, journal) in journals.iter().enumerate() {
+        std::fs::write(file(number), journal).unwrap();
+    }
+
+    match open(&copy) {
+        Ok(store) => return Some(store.usage().records),
+        Err(error) => assert!(matches!(error, StoreError::Corrupt { .. }), "{error}"),
+    }
+    for (number, journal) in journals.iter().enumerate() {
+        assert!(journal.len() < 1500 || std::fs::read(file(number)).unwrap() == *journal);
+    }
+    None
+}
+
 #[test]
 fn damage_to_the_journal_of_a_crashed_store_is_refused_or_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
-    let mut store = open(&path).unwrap();
-    for number in 0..3 {
-        store.put(put(&record(number, 8))).unwrap();
-        store.flush().unwrap();
-    }
-    let journal = std::fs::read(path.join("0.jnl")).unwrap();
+    let (_store, commits) = with_three_commits(&path);
+    let journal = commits.concat();
+    assert_eq!(open_after_crash(&path, &[&journal]), Some(3));
+    assert_eq!(open_after_crash(&path, &[]), None);
 
-    let open_after_crash = |journal: Option<&[u8]>| {
-        let crashed = tempfile::tempdir().unwrap();
-        let copy = crashed.path().join("records.redb");
-        copy_directory(&path, &copy);
-        match journal {
-            Some(journal) => std::fs::write(copy.join("0.jnl"), journal).unwrap(),
-            None => std::fs::remove_file(copy.join("0.jnl")).unwrap(),
-        }
-        open(&copy).map(|store| store.usage().records)
-    };
-    let is_refused = |opened| matches!(opened, Err(StoreError::Corrupt { .. }));
-    assert!(is_refused(open_after_crash(None)));
-    for offset in (0..journal.len()).step_by(23) {
-        assert!(is_refused(open_after_crash(Some(&journal[..offset]))));
+    for offset in (0..journal.len()).step_by(97) {
+        assert_eq!(open_after_crash(&path, &[&journal[..offset]]), None);
         let mut flipped = journal.clone();
         flipped[offset] ^= 1 << (offset % 8);
-        let opened = open_after_crash(Some(&flipped));
-        assert!(matches!(opened, Ok(3)) || is_refused(opened), "{offset}");
+        let records = open_after_crash(&path, &[&flipped]);
+        assert!(matches!(records, None | Some(3)), "{offset}");
     }
+}
 
-    // A commit that a crash has torn was never acknowledged.
-    let torn = [&journal[..], &journal[..100]].concat();
-    assert_eq!(open_after_crash(Some(&torn)).unwrap(), 3);
+#[test]
+fn damage_to_an_earlier_journal_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records.redb");
+    let (_store, commits) = with_three_commits(&path);
+    let earlier = commits[..2].concat();
+    assert_eq!(open_after_crash(&path, &[&earlier, &commits[2]]), Some(3));
+
+    assert_eq!(open_after_crash(&path, &[&commits[0], &commits[2]]), None);
+    for offset in [0, commits[0].len()] {
+        let mut flipped = earlier.clone();
+        flipped[offset] ^= 1;
+        assert_eq!(open_after_crash(&path, &[&flipped, &commits[2]]), None);
+    }
+}
+
+#[test]
+fn a_commit_that_a_power_failure_has_torn_is_dropped() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records.redb");
+    let (_store, commits) = with_three_commits(&path);
+    let mut with_hole = commits[2].clone();
+    with_hole[400..500].fill(0xff);
+    for torn in [&commits[2][..100], &with_hole] {
+        let journal = [&commits.concat(), torn].concat();
+        assert_eq!(open_after_crash(&path, &[&journal]), Some(3));
+    }
+}
+
+#[test]
+fn a_file_of_another_program_among_the_tables_is_named_and_costs_no_record() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records.redb");
+    drop(with_three_commits(&path));
+    let stray = path.join("keyspaces/2/tables/.0.Xa3f9Q");
+    std::fs::write(&stray, "").unwrap();
+    assert!(matches!(open(&path), Err(StoreError::Foreign { path }) if path == stray));
+
+    std::fs::remove_file(stray).unwrap();
+    std::fs::remove_file(path.join("lock")).unwrap();
+    let store = open(&path).unwrap();
+    assert_eq!(store.reader().scan(&Scan::all(9)).unwrap().records.len(), 3);
+}
+
+#[test]
+#[cfg(unix)]
+fn a_database_behind_a_link_is_rebuilt_on_its_own_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let [link, disk] = ["records.redb", "disk"].map(|name| folder.path().join(name));
+    std::fs::create_dir(&disk).unwrap();
+    std::os::unix::fs::symlink("disk/records", &link).unwrap();
+    drop(with_three_commits(&link));
+    assert_eq!(flip_below(&disk, record(1, 600).as_bytes()), 1);
+
+    let store = open(&link).unwrap();
+    assert_eq!(store.reader().scan(&Scan::all(9)).unwrap().damaged.len(), 1);
+    assert!(link.is_symlink() && disk.join("records.damaged-1").is_dir());
 }
 
 #[test]

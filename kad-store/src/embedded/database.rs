@@ -1,6 +1,6 @@
 //! A database of the LSM engine [fjall](https://docs.rs/fjall).
 //!
-//! Only this module knows the engine, and the names of its files:
+//! Only this module and `journal.rs` know the engine, and its files:
 //!
 //! ```text
 //! 0.jnl, 1.jnl, …        journals: the commits that are not in a table file yet
@@ -12,6 +12,8 @@ use std::fs::{self, File};
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
@@ -24,10 +26,11 @@ use fjall::{
     AbstractTree as _, Keyspace, KeyspaceCreateOptions, LsmError, OwnedWriteBatch, PersistMode,
     Readable as _,
 };
+use parking_lot::RwLock;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::rows::{Body, Cursor, Rows, Section};
-use super::{catch_panic, file_names};
+use super::{catch_panic, file_names, journal};
 use crate::StoreError;
 
 /// The writes that a keyspace collects in memory before it writes a table file.
@@ -90,10 +93,12 @@ impl Tree {
             .with_l0_threshold(MERGED_FILES)
             .with_table_target_size(TABLE_FILE_BYTES);
 
+        // The engine would seal a full memtable through the queue of its worker. That queue can fill up
+        // during a merge, and then blocks the worker itself. So `Database::make_space` seals memtables.
         // Indexes and filters are read in parts, through the cache, so that memory does not grow with them.
         KeyspaceCreateOptions::default()
-            .max_memtable_size(MEMTABLE_BYTES)
-            .compaction_strategy(std::sync::Arc::new(compaction))
+            .max_memtable_size(u64::MAX)
+            .compaction_strategy(Arc::new(compaction))
             .data_block_size_policy(BlockSizePolicy::all(block_bytes))
             .filter_policy(FilterPolicy::all(filter))
             .filter_block_pinning_policy(PinningPolicy::new([true, false]))
@@ -103,6 +108,10 @@ impl Tree {
 }
 
 pub(super) struct Database {
+    /// The rows as of the last commit. A new snapshot could see a part of a running commit.
+    committed: RwLock<Arc<fjall::Snapshot>>,
+    /// The number of journals at the last commit.
+    journals: AtomicUsize,
     /// In the order of [`Tree::ALL`]; `None` for a tree that was [left out](Self::open_without).
     keyspaces: Vec<Option<Keyspace>>,
     engine: fjall::Database,
@@ -133,9 +142,9 @@ impl Database {
         Self::start(path, cache_bytes, None)
     }
 
-    /// Opens a database, and replays its journals.
-    pub(super) fn open(path: &Path, cache_bytes: usize) -> Result<Self, StoreError> {
-        check_complete(path, None)?;
+    /// Opens a database that has acknowledged this number of commits, and replays its journals.
+    pub(super) fn open(path: &Path, commits: u64, cache_bytes: usize) -> Result<Self, StoreError> {
+        prepare(path, commits, None)?;
         Self::start(path, cache_bytes, None)
     }
 
@@ -145,10 +154,11 @@ impl Database {
         path: &Path,
         tree: Tree,
         copy: &Path,
+        commits: u64,
         cache_bytes: usize,
     ) -> Result<Self, StoreError> {
         copy_directory(path, copy, &tree.directory(path))?;
-        check_complete(copy, Some(tree))?;
+        prepare(copy, commits, Some(tree))?;
         Self::start(copy, cache_bytes, Some(tree))
     }
 
@@ -167,8 +177,11 @@ impl Database {
             let open = |tree: Tree| engine.keyspace(tree.name(), || tree.options());
             let keyspaces = Tree::ALL.map(|tree| (Some(tree) != omitted).then(|| open(tree)));
             let keyspaces = keyspaces.into_iter().map(Option::transpose);
+            let keyspaces = keyspaces.collect::<Result<_, _>>().map_err(store_error)?;
             Ok(Self {
-                keyspaces: keyspaces.collect::<Result<_, _>>().map_err(store_error)?,
+                committed: RwLock::new(Arc::new(engine.snapshot())),
+                journals: AtomicUsize::new(1),
+                keyspaces,
                 engine,
                 path: path.to_owned(),
             })
@@ -178,7 +191,7 @@ impl Database {
     pub(super) fn snapshot(&self) -> Snapshot<'_> {
         Snapshot {
             database: self,
-            snapshot: self.engine.snapshot(),
+            snapshot: self.committed.read().clone(),
         }
     }
 
@@ -206,10 +219,8 @@ impl Database {
 
         let path = self.path.clone();
         drop(self);
-        for journal in journals(&path)? {
-            let journal = File::options().write(true).open(journal)?;
-            journal.set_len(0)?;
-            journal.sync_all()?;
+        for number in journal::numbers(&path)? {
+            journal::truncate(&journal::path(&path, number), 0)?;
         }
         Ok(())
     }
@@ -222,14 +233,24 @@ impl Database {
         })
     }
 
-    fn wait_for_flushes(&self) -> Result<(), CommitError> {
-        let is_behind =
-            |keyspace: &Keyspace| keyspace.sealed_memtable_count() >= MAX_FULL_MEMTABLES;
-        while self.keyspaces.iter().flatten().any(is_behind) {
-            if self.engine.persist(PersistMode::Buffer).is_err() {
-                return Err(CommitError::Halted);
+    /// Hands full memtables to the engine's worker, and waits while it is behind. After the engine has
+    /// begun a new journal, it gets all memtables, so that it can delete the old journal.
+    fn make_space(&self) -> Result<(), CommitError> {
+        let journals = self.engine.journal_count();
+        let has_new_journal = self.journals.swap(journals, Ordering::Relaxed) < journals;
+        for keyspace in self.keyspaces.iter().flatten() {
+            if !has_new_journal && keyspace.tree.active_memtable().size() < MEMTABLE_BYTES {
+                continue;
             }
-            std::thread::sleep(FLUSH_POLL_INTERVAL);
+            while keyspace.sealed_memtable_count() >= MAX_FULL_MEMTABLES {
+                if self.engine.persist(PersistMode::Buffer).is_err() {
+                    return Err(CommitError::Halted);
+                }
+                std::thread::sleep(FLUSH_POLL_INTERVAL);
+            }
+            keyspace
+                .rotate_memtable()
+                .map_err(|_| CommitError::Halted)?;
         }
         Ok(())
     }
@@ -237,7 +258,7 @@ impl Database {
 
 pub(super) struct Snapshot<'a> {
     database: &'a Database,
-    snapshot: fjall::Snapshot,
+    snapshot: Arc<fjall::Snapshot>,
 }
 
 impl Rows for Snapshot<'_> {
@@ -314,28 +335,23 @@ impl Batch<'_> {
     }
 
     fn apply(self, mode: PersistMode) -> Result<(), CommitError> {
-        self.database.wait_for_flushes()?;
+        let database = self.database;
+        database.make_space()?;
         match self.batch.durability(Some(mode)).commit() {
-            Err(fjall::Error::Poisoned) => Err(CommitError::Halted),
-            committed => committed.map_err(|error| CommitError::Failed(store_error(error))),
+            Ok(()) => {}
+            Err(fjall::Error::Poisoned) => return Err(CommitError::Halted),
+            Err(error) => return Err(CommitError::Failed(store_error(error))),
         }
+        *database.committed.write() = Arc::new(database.engine.snapshot());
+        Ok(())
     }
 }
 
-/// The journals of a database, oldest first. Commits are appended to the last journal.
-pub(super) fn journals(database: &Path) -> io::Result<Vec<PathBuf>> {
-    let number = |name: &String| name.strip_suffix(".jnl")?.parse::<u64>().ok();
-    let mut names = file_names(database)?;
-    names.retain(|name| number(name).is_some());
-    names.sort_by_key(number);
-    Ok(names.iter().map(|name| database.join(name)).collect())
-}
-
-/// Fails if a file is missing that the engine would create anew, or if a list of table files is damaged. The
-/// engine would open such a database, and delete the table files that it no longer knows.
-fn check_complete(database: &Path, omitted: Option<Tree>) -> Result<(), StoreError> {
-    if journals(database)?.is_empty() || !database.join("version").try_exists()? {
-        let what = "the journal or the version of its database is missing".to_owned();
+/// Checks what the engine does not check. It would open a database with a damaged journal or a damaged list
+/// of table files, and delete what it no longer knows.
+fn prepare(database: &Path, commits: u64, omitted: Option<Tree>) -> Result<(), StoreError> {
+    if !database.join("version").try_exists()? {
+        let what = "the version of its database is missing".to_owned();
         return Err(StoreError::Corrupt { what });
     }
 
@@ -344,12 +360,35 @@ fn check_complete(database: &Path, omitted: Option<Tree>) -> Result<(), StoreErr
     // The engine lists the other keyspaces in this keyspace.
     keyspaces.push(database.join("keyspaces/0"));
     for keyspace in keyspaces {
+        check_names(&keyspace.join("tables"))?;
         if !has_intact_manifest(&keyspace).map_err(|error| store_error(error.into()))? {
             let what = format!("the list of the files of {} is damaged", keyspace.display());
             return Err(StoreError::Corrupt { what });
         }
     }
+    journal::check(database, commits)?;
+
+    // The engine needs its lock file, which users may take for a leftover.
+    let mut options = File::options();
+    options
+        .create(true)
+        .append(true)
+        .open(database.join("lock"))?;
     Ok(())
+}
+
+/// Fails if another program has left a file among the table files. The engine takes that for damage,
+/// except for the files of macOS.
+fn check_names(tables: &Path) -> Result<(), StoreError> {
+    let is_known = |name: &String| {
+        name.parse::<u64>().is_ok() || name == ".DS_Store" || name.starts_with("._")
+    };
+    match file_names(tables)?.into_iter().find(|name| !is_known(name)) {
+        Some(name) => Err(StoreError::Foreign {
+            path: tables.join(name),
+        }),
+        None => Ok(()),
+    }
 }
 
 /// The engine writes the checksum of each manifest, but does not check it.

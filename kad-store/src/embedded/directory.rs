@@ -11,11 +11,11 @@ use kad_core::ErrorChain;
 use parking_lot::{Mutex, RwLock};
 
 use super::database::{Batch, CommitError, Database, Snapshot};
-use super::header::Fields;
+use super::header::{Fields, Header};
 use super::location::{Files, Location};
-use super::opening::{self, COMMITS, name_for_damaged, open_database, report_salvage};
-use super::rows::Rows as _;
-use super::staging::Staging;
+use super::opening::{self, name_for_damaged, open_database, report_salvage};
+use super::rows::{COMMITS, Rows as _};
+use super::staging::{self, Staging};
 use super::{RedbConfig, catch_panic, salvage};
 use crate::StoreError;
 
@@ -299,13 +299,20 @@ impl Directory {
         let mut database = self.database.write();
         *database = None;
         self.has_failed.store(true, Ordering::Relaxed);
-        let old = writer.files.header.take();
-        writer.files.header = Some(staging.install(old, aside.as_deref())?);
-        self.generation.fetch_add(1, Ordering::Relaxed);
-        self.is_damaged.store(false, Ordering::Relaxed);
         self.has_loss
             .fetch_or(lost.has_unreadable_metadata, Ordering::Relaxed);
         self.lost_bodies.lock().extend(lost.bodies);
+        match staging.install(writer.files.header.take(), aside.as_deref()) {
+            Ok(header) => writer.files.header = Some(header),
+            Err(error) => {
+                // The next call opens whichever database has the name.
+                let header = staging::resume(&self.path).and_then(|()| Header::open(&self.path));
+                writer.files = Files::new(header?, &self.path);
+                return Err(error);
+            }
+        }
+        self.generation.fetch_add(1, Ordering::Relaxed);
+        self.is_damaged.store(false, Ordering::Relaxed);
         *database = Some(self.reopen(writer)?);
 
         if let Some(aside) = aside {

@@ -1,9 +1,8 @@
 //! The header, a small file in the directory of the database. It names the format, has the lock of the
 //! store, and counts the commits.
 //!
-//! fjall takes an unreadable part of its journal for the torn end of a crash, and drops all that
-//! follows. The count shows such a loss. It is written after each commit and is not synced, so it is
-//! never ahead of the journal, and lags only after a power failure.
+//! The count tells a damaged end of the journal from the torn end of a crash. It is written after each
+//! commit and is not synced, so it is never ahead of the journal, and lags only after a power failure.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};

@@ -2,10 +2,10 @@
 
 use std::fs::{self, Metadata};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::database::journals;
 use super::header::{self, Header};
+use super::journal;
 
 /// What has become of the files of an open database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,8 +22,8 @@ pub(super) enum Location {
 pub(super) struct Files {
     /// `None` after a failed replacement of the database.
     pub(super) header: Option<Header>,
-    /// The newest journal that was seen, and its length then.
-    journal: Option<(PathBuf, u64)>,
+    /// The number of the newest journal that was seen, and its length then.
+    journal: Option<(u64, u64)>,
 }
 
 impl Files {
@@ -58,27 +58,33 @@ impl Files {
     }
 
     fn locate_journal(&mut self, database: &Path) -> Location {
-        let Some((path, length)) = &mut self.journal else {
+        let Some((number, length)) = &mut self.journal else {
             return Location::Deleted;
         };
-        match path.metadata() {
-            Ok(journal) if journal.len() < *length => return Location::Deleted,
-            Ok(journal) => *length = journal.len(),
-            // The engine deletes a journal some time after it has begun the next one.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.journal = newest_journal(database);
-                return self.locate_journal(database);
-            }
-            Err(_) => return Location::Elsewhere,
+        // The engine deletes a journal only after it has begun the next one.
+        let current = journal::path(database, *number).metadata();
+        let is_gone = matches!(&current, Err(error) if error.kind() == io::ErrorKind::NotFound);
+        if is_gone || journal::path(database, *number + 1).exists() {
+            let seen = *number;
+            self.journal = newest_journal(database).filter(|(newest, _)| *newest > seen);
+            return self.locate_journal(database);
         }
-        Location::InPlace
+
+        match current {
+            Ok(journal) if journal.len() < *length => Location::Deleted,
+            Ok(journal) => {
+                *length = journal.len();
+                Location::InPlace
+            }
+            Err(_) => Location::Elsewhere,
+        }
     }
 }
 
-fn newest_journal(database: &Path) -> Option<(PathBuf, u64)> {
-    let path = journals(database).ok()?.pop()?;
-    let length = fs::metadata(&path).ok()?.len();
-    Some((path, length))
+fn newest_journal(database: &Path) -> Option<(u64, u64)> {
+    let number = journal::numbers(database).ok()?.pop()?;
+    let length = journal::path(database, number).metadata().ok()?.len();
+    Some((number, length))
 }
 
 #[cfg(unix)]

@@ -8,14 +8,11 @@ use super::database::{Database, Tree};
 use super::from_10::OldDatabase;
 use super::header::{Fields, Header};
 use super::marker::{self, Expected};
-use super::rows::{Rows, Section};
+use super::rows::{COMMITS, Rows, Section};
 use super::salvage::{self, Lost};
 use super::staging::{self, Staging};
 use super::{RedbConfig, catch_panic, is_absent, remove_if_present, with_suffix};
 use crate::{StoreError, format};
-
-/// The key of the number of commits in [`Section::About`].
-pub(super) const COMMITS: &[u8] = b"commits";
 
 /// The damaged databases that may lie beside a store. After so many, the disk is likely to damage the
 /// next database too, and the store fails until the operator removes them.
@@ -93,7 +90,7 @@ pub(super) fn open_database(
     fields: Fields,
     config: &RedbConfig,
 ) -> Result<Database, StoreError> {
-    let database = Database::open(path, config.cache_bytes)?;
+    let database = Database::open(path, fields.commits, config.cache_bytes)?;
     check_commits(&database, fields)?;
     Ok(database)
 }
@@ -170,7 +167,7 @@ fn salvage_closed(
     for tree in [Tree::Indexes, Tree::Entries, Tree::Bodies] {
         let copy = staging.scratch();
         remove_if_present(&copy)?;
-        let opened = Database::open_without(path, tree, &copy, config.cache_bytes)
+        let opened = Database::open_without(path, tree, &copy, fields.commits, config.cache_bytes)
             .and_then(|database| check_commits(&database, fields).map(|()| database))
             .and_then(|database| {
                 check_rows(&database.snapshot(), fields.id, path).map(|()| database)
@@ -193,7 +190,7 @@ fn salvage_closed(
 
 /// The name under which a damaged database is kept.
 pub(super) fn name_for_damaged(path: &Path) -> Result<PathBuf, StoreError> {
-    let name = |number| with_suffix(path, &format!(".damaged-{number}"));
+    let name = |number| with_suffix(&staging::resolve(path), &format!(".damaged-{number}"));
     let free = (1..=MAX_SET_ASIDE).map(name).find(|name| !name.exists());
     free.ok_or_else(|| {
         StoreError::backend(format!(

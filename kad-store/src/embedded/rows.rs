@@ -11,6 +11,9 @@ use crate::{Pair, StoreError, Table};
 /// The key of the [version](crate::Backend::version) in [`Section::About`].
 pub(super) const VERSION: &[u8] = b"version";
 
+/// The key of the number of commits in [`Section::About`]. It is the last row of each commit.
+pub(super) const COMMITS: &[u8] = b"commits";
+
 /// An ordered map of the database. Its number is the first byte of its keys on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Section {

@@ -34,7 +34,8 @@ pub(super) struct Staging {
 impl Staging {
     /// Prepares an empty directory for the next database of the store at `path`.
     pub(super) fn new(path: &Path) -> Result<Self, StoreError> {
-        let directory = with_suffix(path, NEW);
+        let path = resolve(path);
+        let directory = with_suffix(&path, NEW);
         if !directory.is_dir() {
             remove_if_present(&directory)?;
             create_private_directory(&directory)?;
@@ -49,7 +50,7 @@ impl Staging {
             }
         }
         Ok(Self {
-            path: path.to_owned(),
+            path,
             header: Some(header),
         })
     }
@@ -119,8 +120,14 @@ impl Drop for Staging {
     }
 }
 
+/// The target of a symbolic link, which may lead to another disk; any other path as it is.
+pub(super) fn resolve(path: &Path) -> PathBuf {
+    fs::read_link(path).map_or_else(|_| path.to_owned(), |target| path.with_file_name(target))
+}
+
 /// Completes an installation that a crash has interrupted.
 pub(super) fn resume(path: &Path) -> Result<(), StoreError> {
+    let path = &resolve(path);
     let directory = with_suffix(path, NEW);
     if path.try_exists()? || !directory.is_dir() {
         return Ok(());
@@ -137,6 +144,6 @@ pub(super) fn resume(path: &Path) -> Result<(), StoreError> {
 /// Removes what a crash has left beside an open store. An error only costs space.
 pub(super) fn clean_up(path: &Path) {
     for suffix in [NEW, OLD] {
-        let _ = remove_if_present(&with_suffix(path, suffix));
+        let _ = remove_if_present(&with_suffix(&resolve(path), suffix));
     }
 }
