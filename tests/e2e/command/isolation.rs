@@ -32,7 +32,8 @@ fn only_the_owner_can_read_a_data_directory_and_an_exposed_key_gives_a_warning()
         .collect();
     assert!(files.len() >= 4, "{files:?}");
     for file in &files {
-        assert_eq!(mode(file), 0o600, "{}", file.display());
+        let private = if file.is_dir() { 0o700 } else { 0o600 };
+        assert_eq!(mode(file), private, "{}", file.display());
     }
     let key = data.join("key");
     run(&["admin", "key", "show", path(&key)]).text();
