@@ -36,6 +36,7 @@ mod packs;
 mod rows;
 mod salvage;
 mod staging;
+mod table_files;
 
 use std::fmt;
 use std::io;

@@ -262,7 +262,7 @@ pub(crate) fn after(key: &[u8]) -> Vec<u8> {
 
 impl Entry {
     /// Parses a record; `None` if these are not the bytes that were written with this entry.
-    fn parse(&self, body: Bytes) -> Option<RawRecord> {
+    pub(crate) fn parse(&self, body: Bytes) -> Option<RawRecord> {
         let raw = self.parse_unchecked(body)?;
         (raw.expiry() == self.expiry && raw.mark() == self.mark).then_some(raw)
     }

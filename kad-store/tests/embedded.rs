@@ -221,10 +221,32 @@ fn damage_to_an_earlier_journal_is_refused() {
     assert_eq!(open_after_crash(&path, &[&earlier, &commits[2]]), Some(3));
 
     assert_eq!(open_after_crash(&path, &[&commits[0], &commits[2]]), None);
+    assert_eq!(open_after_crash(&path, &[&commits[2]]), None);
+    let zeroed = vec![0; earlier.len()];
+    assert_eq!(open_after_crash(&path, &[&zeroed, &commits[2]]), None);
     for offset in [0, commits[0].len()] {
         let mut flipped = earlier.clone();
         flipped[offset] ^= 1;
         assert_eq!(open_after_crash(&path, &[&flipped, &commits[2]]), None);
+    }
+}
+
+#[test]
+fn damage_before_the_last_commit_is_refused_although_the_header_lags() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("records.redb");
+    drop(open(&path).unwrap());
+    let header = std::fs::read(path.join("header")).unwrap();
+    let (_store, commits) = with_three_commits(&path);
+    std::fs::write(path.join("header"), header).unwrap();
+
+    let journal = commits.concat();
+    assert_eq!(open_after_crash(&path, &[&journal]), Some(3));
+    for offset in (0..journal.len() - commits[2].len()).step_by(97) {
+        let mut flipped = journal.clone();
+        flipped[offset] ^= 1 << (offset % 8);
+        let records = open_after_crash(&path, &[&flipped]);
+        assert!(matches!(records, None | Some(3)), "{offset}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! A database of the LSM engine [fjall](https://docs.rs/fjall).
 //!
-//! Only this module and `journal.rs` know the engine, and its files:
+//! Only this module, `journal.rs` and `table_files.rs` know the engine, and its files:
 //!
 //! ```text
 //! 0.jnl, 1.jnl, …        journals: the commits that are not in a table file yet
@@ -29,7 +29,8 @@ use fjall::{
 use parking_lot::RwLock;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::rows::{Body, Cursor, Rows, Section};
+use super::rows::{Body, COMMITS, Cursor, Rows, Section};
+use super::table_files::{IntactFiles, flushed_row};
 use super::{catch_panic, file_names, journal};
 use crate::StoreError;
 
@@ -114,6 +115,8 @@ pub(super) struct Database {
     journals: AtomicUsize,
     /// In the order of [`Tree::ALL`]; `None` for a tree that was [left out](Self::open_without).
     keyspaces: Vec<Option<Keyspace>>,
+    /// What remains of the bodies, if their tree was left out.
+    remaining_bodies: Option<IntactFiles>,
     engine: fjall::Database,
     path: PathBuf,
 }
@@ -149,7 +152,8 @@ impl Database {
     }
 
     /// Opens a copy of a database in the new directory `copy`, without one tree. The engine opens no
-    /// database that has a table file with a damaged end.
+    /// database that has a table file with a damaged end. Small bodies can still be looked up in the other
+    /// files of their tree, but may be outdated.
     pub(super) fn open_without(
         path: &Path,
         tree: Tree,
@@ -159,7 +163,11 @@ impl Database {
     ) -> Result<Self, StoreError> {
         copy_directory(path, copy, &tree.directory(path))?;
         prepare(copy, commits, Some(tree))?;
-        Self::start(copy, cache_bytes, Some(tree))
+        let mut database = Self::start(copy, cache_bytes, Some(tree))?;
+        if tree == Tree::Bodies {
+            database.remaining_bodies = Some(IntactFiles::open(&tree.directory(path))?);
+        }
+        Ok(database)
     }
 
     fn start(path: &Path, cache_bytes: usize, omitted: Option<Tree>) -> Result<Self, StoreError> {
@@ -182,6 +190,7 @@ impl Database {
                 committed: RwLock::new(Arc::new(engine.snapshot())),
                 journals: AtomicUsize::new(1),
                 keyspaces,
+                remaining_bodies: None,
                 engine,
                 path: path.to_owned(),
             })
@@ -263,6 +272,12 @@ pub(super) struct Snapshot<'a> {
 
 impl Rows for Snapshot<'_> {
     fn get(&self, section: Section, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if let (Section::Bodies, Some(files)) = (section, &self.database.remaining_bodies) {
+            // The space of an outdated extent may have been freed.
+            let is_inline = |row: &Bytes| matches!(Body::from_bytes(row), Some(Body::Inline(_)));
+            return Ok(files.get(&key_in(section, key)).filter(is_inline));
+        }
+
         let keyspace = self.database.keyspace(section)?;
         let value = self.snapshot.get(keyspace, key_in(section, key));
         let value = value.map_err(store_error)?;
@@ -312,6 +327,14 @@ impl Batch<'_> {
         self.set(Section::About, key, Some(&number.to_be_bytes()));
     }
 
+    /// Ends the batch with its number. Each tree gets that row, so its table files show which commits they have.
+    pub(super) fn set_commit(&mut self, commit: u64) {
+        for keyspace in self.database.keyspaces.iter().flatten() {
+            let key = key_in(Section::About, COMMITS);
+            self.batch.insert(keyspace, key, commit.to_be_bytes());
+        }
+    }
+
     /// Writes a body, and its extent if it has one.
     pub(super) fn insert_body(&mut self, key: &[u8], body: &Body) {
         self.set(Section::Bodies, key, Some(&body.to_bytes()));
@@ -356,17 +379,24 @@ fn prepare(database: &Path, commits: u64, omitted: Option<Tree>) -> Result<(), S
     }
 
     let trees = Tree::ALL.into_iter().filter(|tree| Some(*tree) != omitted);
-    let mut keyspaces = Vec::from_iter(trees.map(|tree| tree.directory(database)));
-    // The engine lists the other keyspaces in this keyspace.
-    keyspaces.push(database.join("keyspaces/0"));
-    for keyspace in keyspaces {
+    let keyspaces = Vec::from_iter(trees.map(|tree| tree.directory(database)));
+    // The engine lists the other keyspaces in keyspace 0.
+    for keyspace in keyspaces.iter().chain([&database.join("keyspaces/0")]) {
         check_names(&keyspace.join("tables"))?;
-        if !has_intact_manifest(&keyspace).map_err(|error| store_error(error.into()))? {
+        if !has_intact_manifest(keyspace).map_err(|error| store_error(error.into()))? {
             let what = format!("the list of the files of {} is damaged", keyspace.display());
             return Err(StoreError::Corrupt { what });
         }
     }
-    journal::check(database, commits)?;
+
+    let flushed_commits = keyspaces.iter().filter_map(|keyspace| {
+        let row = flushed_row(keyspace, &key_in(Section::About, COMMITS))?;
+        Some(u64::from_be_bytes(row[..].try_into().ok()?))
+    });
+    let flushed_commits = Vec::from_iter(flushed_commits);
+    let acknowledged = flushed_commits.iter().copied().fold(commits, u64::max);
+    let flushed = flushed_commits.into_iter().min().unwrap_or(acknowledged);
+    journal::check(database, flushed, acknowledged)?;
 
     // The engine needs its lock file, which users may take for a leftover.
     let mut options = File::options();

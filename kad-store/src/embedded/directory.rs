@@ -140,7 +140,7 @@ impl Directory {
         let committed = self.with_database(|database| {
             let mut batch = database.batch();
             fill(&mut batch);
-            batch.set_number(COMMITS, commits);
+            batch.set_commit(commits);
             Ok(batch.commit())
         });
         committed.map_err(CommitError::Failed)??;

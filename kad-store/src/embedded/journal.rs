@@ -25,6 +25,9 @@ const ROW: u8 = 2;
 const END: u8 = 3;
 const MAGIC: &[u8] = b"FJL\x03";
 
+/// No commit is smaller, as it has its number four times.
+const MIN_BATCH_BYTES: usize = 128;
+
 /// The numbers of an intact batch.
 #[derive(Debug, Clone, Copy)]
 struct Batch {
@@ -52,9 +55,9 @@ pub(super) fn truncate(journal: &Path, length: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Fails unless the journals have consecutive commits, up to at least the commit `acknowledged`. Cuts off
-/// a torn commit after those. Journals without any commit pass, as the table files may have all commits.
-pub(super) fn check(database: &Path, acknowledged: u64) -> Result<(), StoreError> {
+/// Fails unless the journals have consecutive commits, which include all those after `flushed` and up to
+/// `acknowledged`. Cuts off a torn commit after those.
+pub(super) fn check(database: &Path, flushed: u64, acknowledged: u64) -> Result<(), StoreError> {
     let damaged = || StoreError::Corrupt {
         what: "the journal of its database is missing, or differs from what was written".to_owned(),
     };
@@ -71,7 +74,7 @@ pub(super) fn check(database: &Path, acknowledged: u64) -> Result<(), StoreError
         while let Some((batch, after)) = parse(rest) {
             let follows = match last {
                 Some(last) => batch.commit == last.commit + 1 && batch.sequence > last.sequence,
-                None => torn.is_empty(),
+                None => torn.is_empty() && batch.commit <= flushed + 1,
             };
             if !follows {
                 return Err(damaged());
@@ -80,16 +83,16 @@ pub(super) fn check(database: &Path, acknowledged: u64) -> Result<(), StoreError
             rest = after;
         }
 
-        // A new journal is filled with zeros. If its first commit is damaged, only a later commit shows
-        // that it was acknowledged.
+        // A new journal is filled with zeros. A commit begins when the previous one is on disk, so only the
+        // last one can be torn.
         if rest.iter().any(|byte| *byte != 0) {
-            if last.is_none() && (1..rest.len()).any(|start| parse(&rest[start..]).is_some()) {
+            if has_later_commit(rest, last.map_or(flushed, |last| last.commit)) {
                 return Err(damaged());
             }
             torn.push((journal, bytes.len() - rest.len()));
         }
     }
-    if last.is_some_and(|last| last.commit < acknowledged) {
+    if last.map_or(0, |last| last.commit).max(flushed) < acknowledged {
         return Err(damaged());
     }
 
@@ -97,6 +100,15 @@ pub(super) fn check(database: &Path, acknowledged: u64) -> Result<(), StoreError
         truncate(&journal, length as u64)?;
     }
     Ok(())
+}
+
+/// Whether an intact commit follows the damaged commit after `last`. Its number has to fit its offset, as a
+/// value within a torn commit may look like a commit.
+fn has_later_commit(damaged: &[u8], last: u64) -> bool {
+    (1..damaged.len()).any(|offset| {
+        let plausible = last + 2..=last + 1 + (offset / MIN_BATCH_BYTES) as u64;
+        parse(&damaged[offset..]).is_some_and(|(batch, _)| plausible.contains(&batch.commit))
+    })
 }
 
 /// The intact batch at the start of these bytes, and the bytes after it.

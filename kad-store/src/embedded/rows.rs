@@ -11,7 +11,8 @@ use crate::{Pair, StoreError, Table};
 /// The key of the [version](crate::Backend::version) in [`Section::About`].
 pub(super) const VERSION: &[u8] = b"version";
 
-/// The key of the number of commits in [`Section::About`]. It is the last row of each commit.
+/// The key of the number of commits in [`Section::About`]. It is the last row of each commit, and each tree
+/// has a copy.
 pub(super) const COMMITS: &[u8] = b"commits";
 
 /// An ordered map of the database. Its number is the first byte of its keys on disk.

@@ -14,7 +14,7 @@ use super::rows::{Body, Cursor, Rows, Section};
 use crate::layout::TIMED_KEY_BYTES;
 use crate::names::COMPLETE_KEY;
 use crate::tables::all_keys;
-use crate::{Pair, StoreError};
+use crate::{Entry, Pair, StoreError};
 
 /// The rows of one commit of the copy: at most 4 MB of bodies.
 const BATCH_ROWS: usize = 1024;
@@ -229,7 +229,7 @@ fn give_entries_bodies(
     let copied = output.database.snapshot();
     let mut lost = Vec::new();
     for row in copied.all(Section::Entries)? {
-        let (key, _) = row?;
+        let (key, entry) = row?;
         if copied.body(&key)?.is_some() {
             continue;
         }
@@ -238,6 +238,7 @@ fn give_entries_bodies(
         let extent = extent.as_deref().and_then(Extent::from_bytes);
         let body = lookup(from, Section::Bodies, &key)?;
         let body = body.as_ref().and_then(Body::from_bytes);
+        let body = body.filter(|body| !is_outdated(body, &key, &entry));
         match body.or_else(|| extent.map(Body::Packed)) {
             Some(body) => output.batch()?.insert_body(&key, &body),
             None => lost.push(key),
@@ -245,6 +246,14 @@ fn give_entries_bodies(
     }
     output.flush()?;
     Ok(lost)
+}
+
+/// Whether a small body is another version than that of its entry.
+fn is_outdated(body: &Body, key: &[u8], entry: &[u8]) -> bool {
+    match (body, Entry::from_bytes(key, entry)) {
+        (Body::Inline(body), Ok(entry)) => entry.parse(body.clone()).is_none(),
+        _ => false,
+    }
 }
 
 fn lookup(rows: &impl Rows, section: Section, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

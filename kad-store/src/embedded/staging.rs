@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::database::Database;
 use super::header::{self, Fields, Header};
+use super::rows::{COMMITS, Rows as _};
 use super::{
     create_private_directory, file_names, remove_if_present, sync_directory_of, with_suffix,
 };
@@ -69,6 +70,9 @@ impl Staging {
         let directory = self.directory();
         let database = Database::create(&directory, CACHE_BYTES)?;
         let filled = fill(&database)?;
+        let mut batch = database.batch();
+        batch.set_commit(database.snapshot().number(COMMITS)?);
+        batch.commit_without_sync()?;
         database.close()?;
 
         let header = self.header.as_ref().ok_or(StoreError::Closed)?;

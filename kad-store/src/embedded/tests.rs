@@ -118,10 +118,10 @@ fn commits_go_on_after_the_engine_has_failed_to_write_a_table_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records");
     let mut store = filled(open(&path), 0);
-    let tables = path.join("keyspaces/2/tables");
-    std::fs::remove_dir(&tables).unwrap();
+    let next_table = path.join("keyspaces/2/tables/1");
+    std::fs::File::create_new(&next_table).unwrap();
 
-    // Four times the size of a memtable. The opening after the failure creates the directory again.
+    // Four times the size of a memtable. The opening after the failure deletes the file that is in the way.
     let records = (0..8000_u64).map(|number| record_of(&number.to_be_bytes().repeat(490)));
     for batch in Vec::from_iter(records).chunks(200) {
         for record in batch {
@@ -129,7 +129,11 @@ fn commits_go_on_after_the_engine_has_failed_to_write_a_table_file() {
         }
         store.flush().unwrap();
     }
-    assert!(tables.exists());
+    assert!(
+        std::fs::read(&next_table)
+            .ok()
+            .is_none_or(|bytes| !bytes.is_empty())
+    );
     drop(store);
     assert_eq!(filled(open(&path), 0).usage().records, 8000);
 }

@@ -231,6 +231,34 @@ fn a_missing_or_changed_file_loses_no_lease_and_no_other_file() {
 }
 
 #[test]
+fn a_lost_table_file_costs_only_its_own_bodies_and_brings_back_no_earlier_version() {
+    let mut files = Files::with_records(20);
+    let tables = |files: &Files| files_below(&files.path("records/keyspaces/2/tables"));
+    let earlier = tables(&files);
+
+    let changed = [
+        pair(1, "1", 1, Some(b"newer"), HOUR),
+        pair(1, "added", 0, Some(b"value"), HOUR),
+    ];
+    let mut store = files.open().unwrap();
+    for record in &changed {
+        commit(&mut store, Put::sent_by(record, PEER));
+    }
+    drop(store);
+    let later = tables(&files)
+        .into_iter()
+        .find(|file| !earlier.contains(file));
+    fs::remove_file(later.unwrap()).unwrap();
+
+    files.records[1] = changed[0].clone();
+    files.records.push(changed[1].clone());
+    let mut store = files.open().unwrap();
+    store.check_damage().unwrap();
+    assert_eq!(store.reader().count_damaged(), 2);
+    assert_eq!(files.count_unreadable(&store), 2);
+}
+
+#[test]
 fn a_flipped_bit_in_the_key_of_any_row_loses_no_lease() {
     let files = Files::with_records(80);
     let mut flips = 0;
