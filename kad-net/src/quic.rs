@@ -202,10 +202,9 @@ impl QuicTransport {
         // that trust, and keep-alives to stay open.
         config.nat.links_peers &= config.gate.has_rule();
         if config.nat.links_peers {
-            config
-                .limits
-                .keep_alive
-                .get_or_insert(config.limits.idle_timeout / 3);
+            let limits = &mut config.limits;
+            limits.idle_timeout = limits.idle_timeout.min(config::MAX_UNCHECKED_TIME);
+            limits.keep_alive.get_or_insert(limits.idle_timeout / 3);
         }
 
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;

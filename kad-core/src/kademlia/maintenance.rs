@@ -94,7 +94,7 @@ impl<A: Address> Kademlia<A> {
 
     pub(super) fn on_bootstrap_ended(&mut self, query: &Query<A>) {
         self.end_join();
-        self.maintenance.start_filling();
+        self.maintenance.start_filling(&self.table, self.config.k);
         self.pause_after(query);
     }
 
@@ -116,7 +116,7 @@ impl<A: Address> Kademlia<A> {
             } else {
                 self.bucket_lookup(bucket)
             };
-            lookup.set_sequential(!self.maintenance.is_urgent());
+            lookup.set_sequential(self.maintenance.is_in_background());
             self.start_refresh(lookup);
         }
     }

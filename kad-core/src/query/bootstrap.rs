@@ -2,7 +2,7 @@
 //!
 //! Lookups are exact if every node knows its neighbours and one node of each bucket (Kademlia
 //! paper, section 3). Further contacts save hops, and each costs a handshake, so they follow in the
-//! background (`routing/maintenance/filling.rs`).
+//! background (`routing/maintenance.rs`).
 //!
 //! In an open network, the first lookup begins in the order of holders. By distance alone, the ids of
 //! one subnet could be all of its results, and this node would take that subnet for the network.

@@ -2,14 +2,12 @@
 //!
 //! One of these lookups runs at a time, with one request in flight, and a pause follows that grows
 //! with its duration. So the nodes of an overloaded network do less in the background, without
-//! knowing where the bottleneck is.
-
-mod filling;
+//! knowing where the bottleneck is. Only the first lookups in a small network run at full speed, while they
+//! are quick.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use self::filling::Filling;
 use crate::id::ID_BITS;
 use crate::rng::Rng;
 use crate::routing::table::{Entry, RoutingTable};
@@ -39,9 +37,27 @@ const MAX_PAUSE_FACTOR: u32 = 16;
 /// node still refreshes about 16 buckets in each interval.
 const MAX_PAUSE_DIVISOR: u32 = 8;
 
+/// A node that has at most this number of buckets to fill does so without pauses, which covers networks of
+/// up to about 300 nodes. Until its first repair, which follows, its votes count for little.
+const MAX_EAGER_BUCKETS: u32 = 4;
+
+/// A lookup that takes longer is a sign of overload, and ends that eagerness.
+const MAX_EAGER_LOOKUP: Duration = Duration::from_secs(2);
+
 /// A contact that has answered within this part of the refresh interval is not pinged for a
 /// newcomer to its full bucket: 15 min by default, as in BEP 5.
 const GOOD_CONTACT_DIVISOR: u32 = 4;
+
+/// How fast the buckets are filled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Pace {
+    /// With one request in flight, and with pauses.
+    Background,
+    /// At full speed, until a lookup is slow.
+    Eager,
+    /// At full speed, as the application is waiting.
+    Urgent,
+}
 
 /// The schedule of the routing table's maintenance.
 #[derive(Debug)]
@@ -53,10 +69,10 @@ pub(crate) struct Maintenance {
     looked_up: Vec<Instant>,
     /// Buckets that wait for a refresh.
     pub(crate) stale_buckets: BTreeSet<u32>,
-    /// `None` unless the node has joined and buckets are left to fill.
-    filling: Option<Filling>,
-    /// Whether the application waits until the buckets are filled, so that there are no pauses.
-    is_urgent: bool,
+    /// The first bucket that may have to be filled; `None` unless the node has joined and is filling them.
+    /// Each gets one lookup. The refreshes of a young node fill the rest of a bucket that is larger than k.
+    filling: Option<u32>,
+    pace: Pace,
     /// Whether a lookup is running.
     pub(crate) is_refreshing: bool,
     /// The end of the pause after the latest lookup.
@@ -75,7 +91,7 @@ impl Maintenance {
             looked_up: Vec::new(),
             stale_buckets: BTreeSet::new(),
             filling: None,
-            is_urgent: false,
+            pace: Pace::Background,
             is_refreshing: false,
             paused_until: now,
             next_pings: now.after(config.refresh_interval / ROUNDS_PER_INTERVAL),
@@ -94,16 +110,19 @@ impl Maintenance {
     }
 
     /// Begins to fill the buckets of a node that has joined.
-    pub(crate) fn start_filling(&mut self) {
-        self.filling = Some(Filling::default());
+    pub(crate) fn start_filling<A: Address>(&mut self, table: &RoutingTable<A>, k: usize) {
+        self.filling = Some(0);
+        if first_sparse_bucket(table, k).is_some_and(|sparse| sparse <= MAX_EAGER_BUCKETS) {
+            self.pace = self.pace.max(Pace::Eager);
+        }
     }
 
     pub(crate) const fn is_filling(&self) -> bool {
         self.filling.is_some()
     }
 
-    pub(crate) const fn is_urgent(&self) -> bool {
-        self.is_urgent
+    pub(crate) fn is_in_background(&self) -> bool {
+        self.pace == Pace::Background
     }
 
     /// Ends the filling if no bucket is left, and returns whether it has ended now.
@@ -112,31 +131,38 @@ impl Maintenance {
             self.is_filling() && !self.is_refreshing && self.next_filling(table, k).is_none();
         if is_filled {
             self.filling = None;
-            self.is_urgent = false;
+            self.pace = Pace::Background;
         }
         is_filled
     }
 
-    fn next_filling<A: Address>(&self, table: &RoutingTable<A>, k: usize) -> Option<Filling> {
-        self.filling?.next(table, first_sparse_bucket(table, k)?, k)
+    /// The next bucket to fill. The lookup of this node's id has filled the sparse ones.
+    fn next_filling<A: Address>(&self, table: &RoutingTable<A>, k: usize) -> Option<u32> {
+        let lacks_contacts =
+            |&bucket: &u32| table.has_capacity(bucket) && table.bucket_len(bucket) < k;
+        (self.filling?..first_sparse_bucket(table, k)?).find(lacks_contacts)
     }
 
     /// Fills the buckets without pauses, now or at the end of a running bootstrap.
     pub(crate) fn hurry(&mut self, now: Instant) {
-        self.is_urgent = true;
+        self.pace = Pace::Urgent;
         self.paused_until = now;
     }
 
     /// Pauses after a lookup that ran from `started` until `now`.
     pub(crate) fn pause(&mut self, config: &Config, rng: &mut Rng, now: Instant, started: Instant) {
-        let longest = now
-            .since(started)
+        let duration = now.since(started);
+        if self.pace == Pace::Eager && duration > MAX_EAGER_LOOKUP {
+            self.pace = Pace::Background;
+        }
+
+        let longest = duration
             .saturating_mul(MAX_PAUSE_FACTOR)
             .min(config.refresh_interval / MAX_PAUSE_DIVISOR);
-        self.paused_until = now.after(if self.is_urgent {
-            Duration::ZERO
-        } else {
+        self.paused_until = now.after(if self.is_in_background() {
             rng.duration_below(longest)
+        } else {
+            Duration::ZERO
         });
     }
 
@@ -158,13 +184,12 @@ impl Maintenance {
         if !self.stale_buckets.split_off(&sparse).is_empty() {
             return Some(sparse);
         }
-        let Some(filling) = self.next_filling(table, k) else {
+        let Some(bucket) = self.next_filling(table, k) else {
             return self.stale_buckets.pop_first();
         };
-        self.filling = Some(filling);
-        self.stale_buckets
-            .retain(|&stale| Some(stale) != filling.bucket);
-        filling.bucket
+        self.filling = Some(bucket + 1);
+        self.stale_buckets.remove(&bucket);
+        Some(bucket)
     }
 
     /// Schedules the checks of a young node for one that has become a server.

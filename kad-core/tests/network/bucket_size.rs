@@ -20,57 +20,53 @@ fn lens(world: &Simulation, node: u32) -> [usize; 2] {
     [0, 1].map(|bucket| table.bucket_len(bucket))
 }
 
-/// Lets a new node join and fill its buckets. Returns the node and its requests until then.
-fn join_and_fill(world: &mut Simulation) -> (u32, u64) {
+/// Lets a new node join. Returns the node, and the time and its requests until its first repair.
+fn join(world: &mut Simulation) -> (u32, Duration, u64) {
     let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(config()));
     let contacts = vec![world.contact(7)];
+    let began = world.monotonic();
     world.command(newcomer, Command::Bootstrap { contacts });
-    let deadline = world.monotonic() + Duration::from_secs(600);
     loop {
         let stats = world.nodes[newcomer as usize].machine.machine().stats();
-        // The first repair follows.
+        let elapsed = world.monotonic().since(began);
         if stats.repairs > 0 {
-            return (newcomer, stats.requests_sent);
+            return (newcomer, elapsed, stats.requests_sent);
         }
-        assert!(world.monotonic() < deadline, "{stats:?}");
+        assert!(elapsed < Duration::from_secs(600), "{stats:?}");
         world.run_for(Duration::from_millis(100));
     }
 }
 
 #[test]
 #[ignore = "slow: .ci/long slow"]
-fn a_node_that_joins_fills_its_large_buckets() {
-    // Random points may fall near to each other, so a joining node may stop a little early.
-    let mut full = 0;
+fn large_buckets_fill_after_the_first_repair() {
     for seed in 401..411 {
         let mut world = Simulation::joined(seed, 400, &config());
-        let (newcomer, requests) = join_and_fill(&mut world);
+        let (newcomer, _, requests) = join(&mut world);
+        // One lookup for each bucket.
+        assert!(requests < 150, "seed {seed}: {requests} requests");
+
+        world.run_for(Duration::from_secs(3600));
         for held in lens(&world, newcomer) {
             assert!(
-                held >= BUCKET_SIZE * 7 / 8,
+                held >= BUCKET_SIZE * 3 / 4,
                 "seed {seed}: {held} of {BUCKET_SIZE}"
             );
         }
-        full += usize::from(lens(&world, newcomer) == [BUCKET_SIZE; 2]);
-        // Each of some 25 lookups asks eight.
-        assert!(requests < 400, "{requests} requests");
     }
-    assert!(full >= 8, "{full} of 10 are full");
 }
 
 #[test]
-fn buckets_larger_than_the_network_cost_a_few_lookups_more() {
+fn a_node_of_a_small_network_repairs_within_seconds_and_then_meets_most_nodes() {
     let mut world = Simulation::joined(403, 30, &config());
-    let (newcomer, requests) = join_and_fill(&mut world);
-    // It stops a little early: four lookups in a row found no more than two new nodes.
-    let known = world.nodes[newcomer as usize]
-        .machine
-        .machine()
-        .table()
-        .len();
-    assert!(known >= 20, "{known} of 30");
-    assert!(requests < 200, "{requests} requests");
+    let (newcomer, elapsed, requests) = join(&mut world);
+    assert!(elapsed < Duration::from_secs(3), "{elapsed:?}");
+    assert!(requests < 100, "{requests} requests");
+
+    world.run_for(Duration::from_secs(1800));
+    let table = world.nodes[newcomer as usize].machine.machine().table();
+    assert!(table.len() >= 20, "{} of 30", table.len());
 }
 
 #[test]

@@ -304,7 +304,8 @@ fn records_leased_in_bulk_are_republished_and_sooner_if_under_replicated() {
 
 #[test]
 fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
-    let mut world = Simulation::joined(605, 150, &Config::default());
+    // From an estimate of 160 nodes on, the regions are twice as many.
+    let mut world = Simulation::joined(605, 130, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 100);
     let command = Command::StoreMany {

@@ -142,7 +142,7 @@ fn a_repair_requested_by_the_application_starts_without_delay() {
 
 #[test]
 fn slow_responses_slow_down_the_background_work() {
-    let refreshes = [2, 200].map(|millis| {
+    let refreshes = [2, 600].map(|millis| {
         let mut world = Simulation::joined(906, 130, &Config::default());
         world.longest_way = Duration::from_millis(millis);
         let newcomer = start_join(&mut world, &Arc::default());

@@ -18,7 +18,7 @@ use crate::{Inbound, TransportStats};
 const MAX_CONNECTIONS: usize = 128;
 
 /// The time after which an unused connection needs a new handshake, as with QUIC by default.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(65);
 
 /// Whether a node can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,6 +7,10 @@ use std::time::Duration;
 /// larger pool.
 pub(super) const SMALL_POOL: usize = 128;
 
+/// The longest silence on a connection on which this node relies: a link, or one to a server that helps
+/// it through its NAT.
+pub(crate) const MAX_UNCHECKED_TIME: Duration = Duration::from_mins(5);
+
 /// The largest pool by memory: about four times the routing table in a network of 100,000 nodes.
 const LARGE_POOL: usize = 1024;
 
@@ -49,8 +53,9 @@ pub struct QuicLimits {
     pub retry_above: usize,
     /// Concurrent outbound dials. Default 64. Full: further ones wait, within `handshake_timeout`.
     pub dials: usize,
-    /// Time without traffic after which a connection closes. Default 5 minutes. The smaller value
-    /// of both ends applies.
+    /// Time without traffic after which a connection closes. Default 65 minutes, so that the hourly PING
+    /// keeps the connection to a contact open. The smaller value of both ends applies. With links, it
+    /// is at most 5 minutes.
     pub idle_timeout: Duration,
     /// Keep-alive interval of unused connections. Default never.
     pub keep_alive: Option<Duration>,
@@ -116,7 +121,7 @@ impl Default for QuicLimits {
             pending_handshakes: 256,
             retry_above: 32,
             dials: 64,
-            idle_timeout: Duration::from_secs(300),
+            idle_timeout: Duration::from_mins(65),
             keep_alive: None,
             handshake_timeout: Duration::from_secs(5),
             stream_deadline: Duration::from_secs(10),

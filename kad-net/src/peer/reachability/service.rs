@@ -31,6 +31,7 @@ use crate::peer::PeerNetwork;
 use crate::peer::sideband::{AcceptedConnection, ReceivedProbe};
 
 use crate::quic::address::{NodeAddress, is_virtual};
+use crate::quic::config::MAX_UNCHECKED_TIME;
 use crate::quic::dial;
 use crate::quic::dual_stack::{has_default_route, has_route};
 use crate::quic::pool::{ConnectionGuard, PooledConnection};
@@ -129,7 +130,11 @@ impl Service {
             });
         }
         let refresh_interval = config.refresh_interval;
-        let idle_timeout = network.transport.limits.idle_timeout;
+        let idle_timeout = network
+            .transport
+            .limits
+            .idle_timeout
+            .min(MAX_UNCHECKED_TIME);
         Self {
             closed_circuits,
             probes: network.sideband.probes().expect("there is one service"),

@@ -466,6 +466,8 @@ impl Builder {
         config.has_secret = self.secret.is_some();
         config.founds_open_network = !self.is_daemon || self.mainline.is_used();
         config.was_private = self.recorded_kind == Some(NetworkKind::Private);
+        // Larger buckets save a first operation a hop, and with it a handshake.
+        config.table.bucket_size = 2 * config.k;
         config.table.subnets = SubnetLimits::of(config.network_kind);
         if self.gate.has_rule() {
             // The first request to a peer waits for the admission rules at both ends, so allow time

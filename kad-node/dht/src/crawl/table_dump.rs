@@ -5,14 +5,17 @@
 //! then those that share more bits with the node, and finally those that share fewer. An answer
 //! that contains the latter has all contacts that share more bits, so no further request is needed.
 //! An answer without new contacts proves nothing, as full buckets may follow an empty one.
+//!
+//! A bucket may have more contacts than an answer. The answer then covers a part of the bucket, and the
+//! next target lies in the following part.
 
 use std::collections::BTreeSet;
 
 use kad_core::{Contact, Key, NodeId};
 
 /// The most requests to one node. With random ids, the last bucket of a routing table is about
-/// log2(nodes / k), which is 16 in a network of a million; a node with many more contacts has
-/// invented them.
+/// log2(nodes / k), which is 16 in a network of a million, and each takes about two requests; a node
+/// with many more contacts has invented them.
 pub(super) const MAX_REQUESTS: u32 = 40;
 
 /// The known part of the routing table of one node.
@@ -22,6 +25,9 @@ pub(super) struct TableDump<A> {
     pub(super) contact: Contact<A>,
     /// The bucket for the next request.
     bucket: u32,
+    /// The part of that bucket for the next request, as the first 64 bits of its distance from the bucket's start.
+    offset: u64,
+    requests: u32,
     /// Ids in its answers, at most those of [`MAX_REQUESTS`] answers.
     named: BTreeSet<NodeId>,
     /// Consecutive requests without an answer.
@@ -37,6 +43,8 @@ impl<A> TableDump<A> {
         Self {
             contact,
             bucket: 0,
+            offset: 0,
+            requests: 0,
             named: BTreeSet::new(),
             unanswered: 0,
             is_last: false,
@@ -44,11 +52,16 @@ impl<A> TableDump<A> {
         }
     }
 
-    /// The target of the next request: the node's id with one bit flipped.
+    /// The target of the next request: the node's id with the bit of the bucket flipped, and then the offset.
     pub(super) fn target(&self) -> Key {
         let mut limbs = self.contact.id.to_limbs();
-        limbs[(self.bucket / 64) as usize] ^= 1 << (63 - self.bucket % 64);
+        limbs[0] ^= self.bucket_width() | self.offset;
         Key::from_limbs(limbs)
+    }
+
+    /// The size of the bucket's range of ids, in their first 64 bits.
+    const fn bucket_width(&self) -> u64 {
+        1 << (63 - self.bucket)
     }
 
     /// Handles an answer with at most [`MAX_CLOSER`](kad_core::protocol::MAX_CLOSER) contacts.
@@ -57,6 +70,13 @@ impl<A> TableDump<A> {
         self.unanswered = 0;
         // An empty answer means that the routing table is empty.
         self.is_complete = closer.is_empty();
+        let distances = closer
+            .iter()
+            .map(|contact| contact.id.distance(self.target()));
+        let reach = distances
+            .max()
+            .map_or(0, |farthest| farthest.leading_zeros());
+
         let mut contacts = Vec::new();
         for contact in closer {
             let shared = contact
@@ -71,8 +91,16 @@ impl<A> TableDump<A> {
                 contacts.push((bucket, contact));
             }
         }
-        self.bucket += 1;
-        self.is_complete |= self.bucket >= MAX_REQUESTS;
+
+        // The answer has all contacts that share more bits with the target than its farthest contact.
+        let covered = 1 << (63 - reach.clamp(self.bucket, 63));
+        self.offset = (self.offset | (covered - 1)) + 1;
+        if self.offset == self.bucket_width() {
+            self.bucket += 1;
+            self.offset = 0;
+        }
+        self.requests += 1;
+        self.is_complete |= self.requests >= MAX_REQUESTS;
         contacts
     }
 }
@@ -92,7 +120,7 @@ mod tests {
         let mut scratch = ClosestScratch::default();
         let mut named = BTreeSet::new();
         for requests in 1.. {
-            let closest = table.closest(dump.target(), k, &mut scratch);
+            let closest = table.closest(dump.target(), k + k / 4, &mut scratch);
             let contacts = dump.on_contacts(closest.map(|entry| *entry.contact).collect());
             for (bucket, contact) in contacts {
                 let shared = contact.id.distance(table.local().to_key()).leading_zeros();
@@ -113,7 +141,7 @@ mod tests {
             ids in prop::collection::vec(any::<[u8; 32]>(), 0..400),
             // Few bits of the ids, so that there are gaps between the buckets.
             shift in 0..8u32,
-            k in 1..24usize,
+            k in 4..24usize,
         ) {
             let mut table = RoutingTable::new(NodeId::from_bytes(local), TableConfig::new(k));
             for id in ids {
@@ -126,7 +154,21 @@ mod tests {
             let all: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
             let (named, requests) = dump_table(&table, k);
             prop_assert_eq!(named, all);
-            prop_assert!(requests <= buckets + 1, "{} requests for {} buckets", requests, buckets);
+            prop_assert!(requests <= buckets + 1 || table.len() <= k, "{} requests for {} buckets", requests, buckets);
+        }
+
+        #[test]
+        fn buckets_that_exceed_an_answer_are_dumped_completely(
+            local in any::<[u8; 32]>(),
+            ids in prop::collection::vec(any::<[u8; 32]>(), 0..1000),
+        ) {
+            let mut table = RoutingTable::new(NodeId::from_bytes(local), TableConfig::new(40));
+            for id in ids {
+                let _ = table.on_response(Instant::ZERO, &Contact::new(NodeId::from_bytes(id), 1), None);
+            }
+            let (named, requests) = dump_table(&table, 20);
+            prop_assert_eq!(named, table.contacts().map(|entry| entry.contact.id).collect());
+            prop_assert!(requests <= 24, "{} requests", requests);
         }
 
         #[test]

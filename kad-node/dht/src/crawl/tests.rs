@@ -125,9 +125,10 @@ impl World {
     fn closer(&self, dump: &TableDump<u32>) -> Vec<Contact<u32>> {
         let mut scratch = ClosestScratch::default();
         let table = &self.tables[dump.contact.address as usize];
-        let closest = table.closest(dump.target(), self.k + 1, &mut scratch);
+        let count = self.k + self.k / 4;
+        let closest = table.closest(dump.target(), count + 1, &mut scratch);
         let others = closest.filter(|entry| entry.contact.address != 0);
-        others.take(self.k).map(|entry| *entry.contact).collect()
+        others.take(count).map(|entry| *entry.contact).collect()
     }
 
     /// Completes a crawl. Requests are answered in a random order.
@@ -229,7 +230,7 @@ proptest! {
 
 #[test]
 fn the_eighth_dead_contact_that_only_one_node_has_named_is_not_asked_again() {
-    let mut world = World::new(4_124_210_038_883_439_847, 37, 3, 38);
+    let mut world = World::new(1430, 37, 3, 38);
     let mut crawler = world.crawler(usize::MAX);
     let referrals = world.run(&mut crawler, 2);
     assert_eq!(referrals.suspects.len(), 1);

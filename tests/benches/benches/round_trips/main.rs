@@ -6,7 +6,7 @@
 //! cargo bench -p kad-benches --bench round_trips -- --load 100,1000,10000
 //! ```
 //!
-//! The network is idle for 20 minutes, so most connections need a new handshake. Then some nodes
+//! The network is idle for 20 minutes. Then some nodes
 //! die, and directly afterwards each surviving node runs its first operation. It repeats that
 //! operation a few seconds later. Links have no limit, and processing takes no time.
 #![allow(clippy::print_stdout)]
@@ -46,7 +46,7 @@ struct Arguments {
     /// Number of networks for each row
     #[arg(long, default_value_t = 5)]
     seeds: u64,
-    /// Minutes for which the network is idle; connections close after 5
+    /// Minutes for which the network is idle
     #[arg(long, default_value_t = 20)]
     idle: u64,
     /// Run a cluster instead of an open network
