@@ -230,8 +230,7 @@ impl Api {
         ));
         public
             .merge(with_token)
-            .layer(from_fn(access::check_origin))
-            .layer(from_fn_with_state(hosts, access::check_host))
+            .layer(from_fn_with_state(hosts, access::check_host_and_origin))
     }
 
     /// `/files/KEY/path` and `/names/NAME/path` without authentication. Browsers show the content

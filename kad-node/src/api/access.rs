@@ -137,7 +137,12 @@ pub(super) async fn check_token(
     Ok(next.run(request).await)
 }
 
-pub(super) async fn check_origin(request: Request, next: Next) -> Result<Response, Problem> {
+pub(super) async fn check_host_and_origin(
+    State(hosts): State<Hosts>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    hosts.check(request.headers())?;
     if let Some(origin) = header(request.headers(), ORIGIN)
         && origin.split_once("://").map(|(_, authority)| authority)
             != header(request.headers(), HOST)

@@ -309,7 +309,13 @@ pub(super) fn rename_help(help: impl fmt::Display) -> String {
 
 /// Gives the command line the name and the version of this program.
 pub(super) fn brand(root: clap::Command) -> clap::Command {
-    rename_in(root).name(name()).version(current().version)
+    // Renaming takes longer than a request to a daemon.
+    let root = if name() == STOCK_NAME {
+        root
+    } else {
+        rename_in(root)
+    };
+    root.name(name()).version(current().version)
 }
 
 /// Renames the program in the help of a command, of its arguments and of its subcommands.

@@ -15,7 +15,7 @@ REMEDIES = {
     **dict.fromkeys(("ip", "tc", "nft", "ssh", "scp", "sshd"), "run `.ci/setup`"),
     **dict.fromkeys(("caddy", "npm"), "run `.ci/setup browser`"),
     **dict.fromkeys(("miniupnpd", "aria2c", "node"), "run `.ci/setup long`"),
-    "iperf3": "run `.ci/setup speed`",
+    **dict.fromkeys(("iperf3", "wrk", "etcd"), "run `.ci/setup speed`"),
 }
 
 
