@@ -244,6 +244,7 @@ pub(crate) const fn record_query(key: Key, kind: Kind) -> FindValue {
         kind,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Record,
     }
 }

@@ -48,7 +48,7 @@ use self::records::Context;
 use crate::protocol::Coverage;
 pub use crate::protocol::message::parse_software_version;
 use crate::protocol::message::{MAX_RECORDS, Rejection, Request, Response};
-use crate::{NetworkKind, Rules, UnixTime};
+use crate::{NetworkKind, Rules, Subkey, UnixTime};
 
 /// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and
 /// the other fields. A transport refuses larger ones in both directions before it allocates memory
@@ -127,6 +127,9 @@ const EXTENSION_CLUSTER: u16 = 4;
 
 /// Number of the extension of PONG which says that its sender has only guessed its kind of network.
 const EXTENSION_GUESSED_KIND: u16 = 5;
+
+/// Number of the extension of FIND_VALUE that marks a further page, and says where the list may end.
+const EXTENSION_UNTIL: u16 = 6;
 
 /// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is
 /// answered with STORED, and FORGET like SPACE.
@@ -297,10 +300,15 @@ impl Codec {
             Request::Store { deployment, .. } => deployment.map(|id| id.0.to_be_bytes()),
             _ => None,
         };
+        let until = match request {
+            Request::FindValue(query) => query.until.map(Subkey::to_bytes),
+            _ => None,
+        };
         body.finish_with(&[
             wants_peer_record.then_some((EXTENSION_PEER_RECORD, &[])),
             (external_address.as_deref()).map(|address| (EXTENSION_EXTERNAL_ADDRESS, address)),
             deployment.as_ref().map(|id| (EXTENSION_CLUSTER, &id[..])),
+            until.as_ref().map(|until| (EXTENSION_UNTIL, &until[..])),
         ])
     }
 
@@ -359,12 +367,17 @@ impl Codec {
         let (header, mut body) = body::open_up_to(&frame, self.newest_version)?;
         let mut request =
             requests::read(&mut Context::new(self, now, &frame), header.kind, &mut body)?;
-        let [extension, address, cluster] = body.finish_with([
+        let [extension, address, cluster, until] = body.finish_with([
             EXTENSION_PEER_RECORD,
             EXTENSION_EXTERNAL_ADDRESS,
             EXTENSION_CLUSTER,
+            EXTENSION_UNTIL,
         ])?;
         match &mut request {
+            Request::FindValue(query) => {
+                let until = until.and_then(|bytes| bytes.try_into().ok());
+                query.until = until.map(Subkey::from_bytes);
+            }
             Request::FindNode { peer_record, .. } => *peer_record = extension.is_some(),
             Request::Store {
                 is_passed_on,

@@ -355,7 +355,10 @@ impl Verifier<'_> {
     /// A page of records within [`MAX_RECORD_BYTES`], and the subkey after which the next page
     /// starts.
     fn page(&mut self, query: &FindValue) -> Result<(Vec<Found>, Option<Subkey>), StoreError> {
-        let (page, more) = read_page(self.reader, query, self.now)?;
+        let (mut page, mut more) = read_page(self.reader, query, self.now)?;
+        let is_past_end = |stored: &mut StoredRecord| query.is_past_end(stored.slot.subkey);
+        more &= page.records.extract_if(.., is_past_end).count() == 0;
+        page.damaged.retain(|slot| !query.is_past_end(slot.subkey));
         self.report(&page.damaged);
 
         let mut records = Vec::new();

@@ -145,6 +145,7 @@ fn a_peer_learns_that_a_record_is_damaged() {
         kind: record.kind(),
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Record,
     };
     let operation = None;

@@ -60,6 +60,7 @@ fn page_of(reader: &Reader, after: Option<Subkey>, now: UnixTime) -> (Vec<Subkey
         kind: Kind::Provider,
         min_version: 0,
         after,
+        until: None,
         want: Want::Record,
     };
     let reply = answer::read(

@@ -393,8 +393,8 @@ class TestStoring(AgainstDaemons):
         assert acknowledged(verdicts) == len(entries)
         right = sorted(signer.id for signer in signers)
 
-        async def page(after: bytes | None) -> tuple[list[bytes], bytes | None]:
-            question = FindValue(key, RecordKind.PROVIDER, after=after)
+        async def page(after: bytes | None, until: bytes | None = None) -> tuple[list[bytes], bytes | None]:
+            question = FindValue(key, RecordKind.PROVIDER, after=after, until=until)
             found, values = await self.client.find_at(self.node.contact, question)
             return [records.node_id(record.provider) for record in found], values.next
 
@@ -407,6 +407,7 @@ class TestStoring(AgainstDaemons):
             second, after = await page(after)
             assert second[:6] == round_trip[wire.MAX_RECORDS :]
             assert after is not None
+            assert await page(first[-1], until=start or b"\xff" * 32) == (round_trip[wire.MAX_RECORDS :], None)
         assert set(await self.client.providers(key)) == set(right)
 
 

@@ -155,7 +155,8 @@ pub struct KeyScan<A> {
     visit: Visit,
     /// Keys that were named and not returned yet: at most one page of each machine.
     pending: BTreeMap<Position, Key>,
-    /// The pairs that a list has returned as damaged, and that other machines name again later.
+    /// The pairs that a list has returned as damaged, and that other machines name again later. The
+    /// limits of the stores bound their number.
     unnamed: BTreeSet<Key>,
 }
 

@@ -184,6 +184,7 @@ impl<A> Pages<A> {
         };
         // An immutable value ends the lookup.
         if self.joined == 1
+            && read.until.is_none()
             && read.kind != Kind::Immutable
             && !found.is_empty()
             && closer.is_empty()

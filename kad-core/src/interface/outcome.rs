@@ -106,6 +106,9 @@ pub struct Found<A> {
     pub withdrawals: Vec<Record>,
     /// The nodes that reported a replica.
     pub holders: Vec<Holder<A>>,
+    /// The first k peers in the order of holders that are known to exist: they have answered this read, or
+    /// were not asked and are contacts of this node.
+    pub closest: Vec<Contact<A>>,
     /// Whether `records` has every subkey of a successful write. False if the read is not
     /// confirmed, if it has ended with enough providers, at a limit or at its timeout, or if a
     /// response [was partial](crate::protocol::Coverage::Partial).

@@ -180,9 +180,10 @@ impl<A: Address> Kademlia<A> {
                 self.stats.records_sent += found.iter().filter(is_record).count() as u64;
 
                 // An immutable value is verified by its key, so the peer needs no closer nodes.
-                // Other records are read from several holders.
+                // Other records are read from several holders, whose first page has the contacts.
                 let closer = match (query.kind, found.first()) {
                     (Kind::Immutable, Some(Found::Record(_))) => Vec::new(),
+                    _ if query.until.is_some() => Vec::new(),
                     _ => self.closer(query.key, from),
                 };
                 Response::Values {

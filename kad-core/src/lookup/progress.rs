@@ -40,6 +40,17 @@ impl<A: Address> Lookup<A> {
             .filter_map(|candidate| self.shortlist.contact(candidate))
     }
 
+    /// The peers that have answered, and those that are not late and need no stranger's word.
+    pub(crate) fn known_peers(&self) -> impl Iterator<Item = Contact<A>> + '_ {
+        let is_known = |candidate: &&Candidate<A>| match candidate.state {
+            State::Answered => true,
+            State::Late => false,
+            _ => (candidate.address()).is_some_and(|(_, referrers)| referrers.is_empty()),
+        };
+        let known = self.shortlist.live().filter(is_known);
+        known.filter_map(|candidate| self.shortlist.contact(candidate))
+    }
+
     /// The distances of all known peers that have not failed, closest first, whether they were
     /// asked or not.
     pub(crate) fn closest(&self) -> impl Iterator<Item = Distance> + '_ {

@@ -144,6 +144,9 @@ pub struct FindValue {
     /// subkey. The first is the one after this subkey; the smallest follows the greatest, and this
     /// subkey itself comes last. `None` starts with the smallest.
     pub after: Option<Subkey>,
+    /// Set in the request for a further page: the last subkey that the reader still needs. The holder may
+    /// end the list there, and omit its contacts.
+    pub until: Option<Subkey>,
     /// Whether to return records or their digests.
     pub want: Want,
 }
@@ -153,6 +156,12 @@ impl FindValue {
     #[must_use]
     pub fn page_position(&self, subkey: Subkey) -> (bool, Subkey) {
         (self.after.is_some_and(|after| subkey <= after), subkey)
+    }
+
+    /// Whether a subkey comes after [`until`](Self::until).
+    #[must_use]
+    pub fn is_past_end(&self, subkey: Subkey) -> bool {
+        (self.until).is_some_and(|until| self.page_position(subkey) > self.page_position(until))
     }
 }
 

@@ -100,6 +100,8 @@ pub(crate) struct FindValueTask<A> {
     pages: Vec<(Contact<A>, Page)>,
     /// Holders that were asked for a further page.
     reading: Vec<(NodeId, Page)>,
+    /// The number of the furthest page whose records were requested. Other holders send its digests.
+    furthest_page: usize,
     /// Holders that have not sent their last page; `None` is this node.
     unfinished: BTreeSet<Option<NodeId>>,
     /// Peers whose requests have failed, at most [`MAX_HOLDERS`].
@@ -120,6 +122,13 @@ struct Page {
     /// The pages that the holder has sent before, by their size.
     small_pages: usize,
     large_pages: usize,
+}
+
+impl Page {
+    /// The first page has the number 0.
+    const fn number(self) -> usize {
+        self.small_pages + self.large_pages
+    }
 }
 
 impl<A: Address> FindValueTask<A> {
@@ -150,6 +159,7 @@ impl<A: Address> FindValueTask<A> {
             holders: Vec::new(),
             pages: Vec::new(),
             reading: Vec::new(),
+            furthest_page: 0,
             unfinished: BTreeSet::new(),
             failed: BTreeSet::new(),
             is_partial: false,
@@ -189,6 +199,19 @@ impl<A: Address> FindValueTask<A> {
             request.want = self.digests.ask(peer.id, lookup);
         }
         QueryAction::Ask(peer, Request::FindValue(request))
+    }
+
+    /// The request for a further page. The first holder to reach a page sends its records.
+    fn ask_for_page(&mut self, holder: Contact<A>, page: Page) -> QueryAction<A> {
+        let is_first = page.number() > self.furthest_page;
+        self.furthest_page = self.furthest_page.max(page.number());
+        self.reading.push((holder.id, page));
+
+        let mut request = self.request_for(Some(page));
+        if request.want == Want::Record {
+            request.want = self.digests.ask_for_page(holder.id, is_first);
+        }
+        QueryAction::Ask(holder, Request::FindValue(request))
     }
 
     /// A part of the result radius is known: the nodes in it are asked too, a few at a time.
@@ -458,7 +481,10 @@ impl<A: Address> FindValueTask<A> {
         if page.small_pages <= MAX_PAGES && page.large_pages <= MAX_LARGE_PAGES {
             match from {
                 Some(from) => self.pages.push((from.clone(), page)),
-                None => self.local_page = Some(page),
+                None => {
+                    self.furthest_page = page.number();
+                    self.local_page = Some(page);
+                }
             }
         }
     }
@@ -497,8 +523,10 @@ impl<A: Address> FindValueTask<A> {
 
     /// The request for a page; `None` for the first page.
     fn request_for(&self, page: Option<Page>) -> FindValue {
+        let greatest = Subkey::from_limbs([u64::MAX; 4]);
         FindValue {
             after: page.map(|page| page.after).or(self.request.after),
+            until: page.map(|_| self.request.after.unwrap_or(greatest)),
             ..self.request
         }
     }
@@ -543,7 +571,9 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
 
         // Fetch records for which holders have only sent a digest so far.
         if let Some(holder) = self.digests.next_fetch(lookup) {
-            return QueryAction::Ask(holder, Request::FindValue(self.request));
+            let page = self.reading.iter().find(|(id, _)| *id == holder.id);
+            let request = self.request_for(page.map(|&(_, page)| page));
+            return QueryAction::Ask(holder, Request::FindValue(request));
         }
 
         self.settle_dispute(lookup);
@@ -563,8 +593,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         if !self.has_enough_subkeys()
             && let Some((holder, page)) = self.pages.pop()
         {
-            self.reading.push((holder.id, page));
-            return QueryAction::Ask(holder, Request::FindValue(self.request_for(Some(page))));
+            return self.ask_for_page(holder, page);
         }
 
         if self.seems_absent(lookup) {

@@ -246,6 +246,7 @@ impl World {
             kind: Kind::Immutable,
             min_version: 0,
             after: None,
+            until: None,
             want: Want::Record,
         };
         let defence = SybilDefence::new(self.key(), K, network_size);

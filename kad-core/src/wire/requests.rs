@@ -141,6 +141,7 @@ fn read_find_value(body: &mut BodyReader<'_>) -> Result<FindValue, DecodeError> 
             WANT_REPLICA => Want::Replica,
             _ => return Err(DecodeError::UnknownValue("want")),
         },
+        until: None,
     })
 }
 

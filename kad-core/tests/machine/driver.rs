@@ -140,6 +140,7 @@ impl Choices<'_> {
             min_version: self.below(3) as u64,
             after: [None, Some(Subkey::NONE)][self.below(2)],
             want: [Want::Record, Want::Digest, Want::Replica][self.below(3)],
+            until: None,
         }
     }
 

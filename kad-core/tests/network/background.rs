@@ -84,6 +84,7 @@ fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
         kind: Kind::Immutable,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Digest,
     };
     for _ in 0..20 {

@@ -113,6 +113,7 @@ fn a_client_rejects_every_request_and_names_its_mode() {
             kind: record.kind(),
             min_version: 0,
             after: None,
+            until: None,
             want: kad_core::protocol::Want::Record,
         };
         let target = record.key();

@@ -56,6 +56,7 @@ fn unknown_records_and_sockets_do_not_hide_the_contacts_of_a_response() {
                 kind,
                 min_version: 0,
                 after: None,
+                until: None,
                 want: Want::Record,
             });
             let frame = join(&[&[1, 0x83, 0, 1, 0, 60, 3], &record, &[0], &bytes, &[0]]);

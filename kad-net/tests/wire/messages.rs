@@ -205,12 +205,14 @@ fn entries() -> impl Strategy<Value = Vec<StoreEntry>> {
 }
 
 fn find_value() -> impl Strategy<Value = FindValue> {
-    (key(), kind(), want(), any::<u64>(), option::of(subkey())).prop_map(
-        |(key, kind, want, min_version, after)| FindValue {
+    let page = (option::of(subkey()), option::of(subkey()));
+    (key(), kind(), want(), any::<u64>(), page).prop_map(
+        |(key, kind, want, min_version, (after, until))| FindValue {
             key,
             kind,
             min_version,
             after,
+            until,
             want,
         },
     )
@@ -374,6 +376,7 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
         kind,
         min_version,
         after: None,
+        until: None,
         want,
     };
     let digest = (any::<u64>(), any::<[u8; 32]>())

@@ -192,7 +192,8 @@ proptest! {
                 oracle!(&frame, ([u8; 32], Extensions), (target.to_bytes(), extensions));
             }
             Request::FindValue(find) => {
-                oracle!(&frame, (FindValueBody, Extensions), (find_value(find), none()));
+                let extensions = find.until.iter().map(|until| (6, until.to_bytes().to_vec())).collect();
+                oracle!(&frame, (FindValueBody, Extensions), (find_value(find), extensions));
             }
             Request::Store { entries, is_passed_on, .. } => {
                 prop_assert_eq!(frame[2], u8::from(*is_passed_on) * 2);

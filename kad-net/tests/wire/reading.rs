@@ -116,6 +116,7 @@ pub(crate) fn questions() -> [Request; 12] {
         kind: Kind::Provider,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Record,
     };
     let digests = FindValue {

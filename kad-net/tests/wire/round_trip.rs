@@ -49,6 +49,7 @@ fn the_largest_messages_fit_into_a_frame() {
         kind: Kind::Immutable,
         min_version: 0,
         after: None,
+        until: None,
         want: kad_core::protocol::Want::Record,
     });
     let values = Response::Values {
@@ -198,6 +199,7 @@ fn a_record_that_has_just_expired_is_left_out_of_a_response() {
         kind: Kind::Immutable,
         min_version: 0,
         after: None,
+        until: None,
         want: kad_core::protocol::Want::Record,
     });
     let values = Response::<Sockets>::Values {

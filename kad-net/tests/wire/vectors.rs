@@ -217,6 +217,7 @@ fn find(record: &Record) -> FindValue {
         kind: record.kind(),
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Record,
     }
 }

@@ -79,6 +79,7 @@ impl View<'_> {
             kind: record.kind(),
             min_version: 0,
             after: None,
+            until: None,
             want: Want::Record,
         };
         match self.read(&StoreOp::Get {

@@ -122,6 +122,7 @@ fn main() {
                 kind: Kind::Immutable,
                 min_version: 0,
                 after: None,
+                until: None,
                 want: Want::Record,
             };
             let reply = answer::execute(

@@ -8,7 +8,8 @@ use futures::future::join_all;
 use kad_core::{Keypair, Record, SignedVersion};
 use kad_node::testing::{self, Network};
 use kad_node::{
-    Decision, Entry, Kind, ModePolicy, NetworkKind, Node, RecordOrigin, Validator, topic_key,
+    Change, Decision, Entry, Kind, ModePolicy, NetworkKind, Node, Pair, RecordOrigin, Validator,
+    topic_key,
 };
 
 use super::operations::drivers::{KINDS, LATENCY, Read, Write, builder, get, put};
@@ -122,6 +123,112 @@ fn a_read_receives_and_checks_a_large_value_once() {
             assert!(found == Ok(Read::confirmed(&value)), "{kind}");
             assert_eq!(large_answers.swap(0, Ordering::Relaxed), 1, "{kind}");
             assert_eq!(checks.0.swap(0, Ordering::Relaxed), 1, "{kind}");
+        }
+    });
+}
+
+/// A new client, and the bytes that it receives.
+async fn metered_client(network: &Network) -> (Node, Arc<AtomicUsize>) {
+    let client = builder().mode(ModePolicy::Client);
+    let client = network.start(client).await.unwrap();
+    network.sleep(10 * MINUTE).await;
+
+    let received = Arc::new(AtomicUsize::new(0));
+    let counter = received.clone();
+    let address = network.address(&client);
+    network.observe(move |_, delivery| {
+        if delivery.to == address {
+            counter.fetch_add(delivery.frame.len(), Ordering::Relaxed);
+        }
+    });
+    (client, received)
+}
+
+#[test]
+fn a_list_arrives_once_and_a_watch_starts_with_one_read() {
+    testing::run(5, async |network| {
+        let nodes = start(&network, 24, builder()).await;
+        let topic = topic_key("popular");
+        let announcements = (0..200).map(|number| {
+            let announcement = nodes[number % 24].providers().announce(topic);
+            let announcement = announcement.instance(number.to_string()).payload([7; 500]);
+            announcement.wait_for_all().into_future()
+        });
+        for announced in join_all(announcements).await {
+            announced.unwrap();
+        }
+        for (key, bytes) in [("small", 1000), ("large", 60_000)] {
+            nodes[0]
+                .put(key, vec![7; bytes])
+                .wait_for_all()
+                .await
+                .unwrap();
+        }
+
+        let (reader, received) = metered_client(&network).await;
+        let bytes = async || {
+            network.sleep(Duration::from_secs(5)).await;
+            received.swap(0, Ordering::Relaxed)
+        };
+        let list = reader.providers().get(topic).await.unwrap();
+        assert_eq!((list.len(), list.is_complete), (200, true));
+        let get = bytes().await;
+        assert!(get <= 4 * 200 * 500, "{get} bytes");
+
+        let mut watch = reader.providers().watch(topic);
+        assert_eq!(watch.next().await.unwrap().unwrap().len(), 200);
+        let start = bytes().await;
+        eprintln!("providers: {get} bytes for a get, {start} for a watch");
+        assert!(2 * start <= 3 * get);
+
+        for key in ["small", "large"] {
+            reader.get(key).await.unwrap().unwrap();
+            let get = bytes().await;
+            let mut watch = reader.watch(key).unwrap();
+            watch.next().await.unwrap().unwrap();
+            let start = bytes().await;
+            eprintln!("{key} pair: {get} bytes for a get, {start} for a watch");
+            assert!(2 * start <= 3 * get);
+        }
+    });
+}
+
+#[test]
+fn a_watch_reports_a_write_at_any_moment_of_its_start() {
+    testing::run(6, async |network| {
+        let nodes = start(&network, 24, builder()).await;
+        let client = builder().mode(ModePolicy::Client);
+        let reader = network.start(client).await.unwrap();
+        for delay in 0..12 {
+            let key = delay.to_string();
+            nodes[0].put(&key, "old").wait_for_all().await.unwrap();
+            network.sleep(MINUTE).await;
+
+            let write = async {
+                network.sleep(delay * LATENCY / 2).await;
+                nodes[0].put(&key, "new").await.unwrap();
+            };
+            let mut watch = reader.watch(&key).unwrap();
+            let is_new =
+                |change| matches!(change, Change::Written(Pair { value, .. }) if value == "new");
+            let report = async { while !is_new(watch.next().await.unwrap().unwrap()) {} };
+            tokio::join!(write, within(&network, 12.0, "watch", report));
+        }
+    });
+}
+
+#[test]
+fn a_first_operation_is_fast_in_a_young_network_and_in_an_idle_one() {
+    testing::run(7, async |network| {
+        let nodes = start(&network, 60, builder()).await;
+        for (idle, round_trips) in [(Duration::from_secs(5), 4.2), (20 * MINUTE, 2.2)] {
+            network.sleep(idle).await;
+            let first_puts = nodes.iter().step_by(6).map(async |node| {
+                let key = format!("{} after {idle:?}", node.id());
+                let put = node.put(key, "value").into_future();
+                within(&network, round_trips, "put", put).await.unwrap();
+            });
+            join_all(first_puts).await;
         }
     });
 }

@@ -52,6 +52,7 @@ EXTENSION_TAGS = 1
 MAX_TAG_BYTES = 4 * 32
 EXTENSION_EXTERNAL_ADDRESS = 2
 EXTENSION_SOFTWARE_VERSION = 3
+EXTENSION_UNTIL = 6
 
 
 class Malformed(Exception):
@@ -510,6 +511,15 @@ class FindValue:
     want: int = Want.RECORD
     min_version: int = 0
     after: bytes | None = None
+    until: bytes | None = None
+
+    @property
+    def extensions(self) -> dict[int, bytes]:
+        return {} if self.until is None else {EXTENSION_UNTIL: self.until}
+
+    def with_extensions(self, known: dict[int, bytes]) -> FindValue:
+        until = known.get(EXTENSION_UNTIL, b"")
+        return replace(self, until=until if len(until) == 32 else None)
 
     @property
     def has_subkeys(self) -> bool:
@@ -1073,7 +1083,7 @@ def read_extensions(source: Reader) -> dict[int, bytes]:
         number = source.u16()
         content = source.list_of_bytes(MAX_EXTENSION_BYTES - payload)
         payload += len(content)
-        if number in (EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION):
+        if number in (EXTENSION_PEER_RECORD, EXTENSION_SOFTWARE_VERSION, EXTENSION_UNTIL):
             if number in known:
                 raise Malformed("an extension is there twice")
             known[number] = content

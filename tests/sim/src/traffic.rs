@@ -441,6 +441,7 @@ mod tests {
             kind: Kind::Signed,
             min_version: 0,
             after: None,
+            until: None,
             want: Want::Record,
         };
         let entry = |bytes, expected| StoreEntry {

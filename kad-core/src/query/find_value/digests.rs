@@ -9,13 +9,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
-use crate::protocol::message::{Coverage, Found, MAX_RECORD_BYTES, Want};
+use crate::protocol::message::{Coverage, Found, Want};
 use crate::task::InvalidResponse;
 use crate::{Address, Contact, NodeId, Record, Subkey};
 
-/// The most bytes of records that are kept for comparison. Further records are fetched from each
-/// holder.
-const MAX_KNOWN_BYTES: usize = 4 * MAX_RECORD_BYTES;
+/// The most bytes of records that are kept for comparison: those of a whole list. Further records are
+/// fetched from each holder.
+const MAX_KNOWN_BYTES: usize = super::versions::MAX_BYTES;
 
 type Digest = [u8; 32];
 
@@ -31,7 +31,7 @@ pub(super) struct Answer<A> {
 /// A request for records that is in flight.
 #[derive(Debug)]
 struct Fetch {
-    /// The digest that the peer has claimed; `None` if this is the first request to the peer.
+    /// The digest that the peer has claimed; `None` if it was not asked for the digests of this page.
     claim: Option<Digest>,
     is_late: bool,
 }
@@ -69,10 +69,16 @@ impl<A: Address> Digests<A> {
 
     /// Chooses the form of the first request to a peer.
     pub(super) fn ask(&mut self, peer: NodeId, lookup: &Lookup<A>) -> Want {
+        let is_first = self.known.is_empty() && self.promising_fetches(lookup).next().is_none();
+        self.ask_for_page(peer, is_first)
+    }
+
+    /// Chooses the form of the request for a page. The peer that `is_first` sends the records.
+    pub(super) fn ask_for_page(&mut self, peer: NodeId, is_first: bool) -> Want {
         if !self.is_enabled {
             return Want::Record;
         }
-        if self.known.is_empty() && self.promising_fetches(lookup).next().is_none() {
+        if is_first {
             self.add_fetch(peer, None);
             return Want::Record;
         }

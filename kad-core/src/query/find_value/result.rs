@@ -80,11 +80,13 @@ impl<A: Address> FindValueTask<A> {
             && !self.may_have_missed_a_write(lookup)
             && !end.stats.timed_out;
 
+        let closest = lookup.known_peers().take(self.policy.k).collect();
         if shortfall.is_none() && self.has_found_dropped_pair() {
             return Ok(outcome::Found {
                 records: Vec::new(),
                 withdrawals: Vec::new(),
                 holders: Vec::new(),
+                closest,
                 is_complete,
                 next: None,
                 is_spreading: false,
@@ -106,6 +108,7 @@ impl<A: Address> FindValueTask<A> {
             records,
             withdrawals,
             holders: self.holders.clone(),
+            closest,
             is_complete,
             next,
             is_spreading: self.policy.network.has_roster && self.is_spreading(lookup),

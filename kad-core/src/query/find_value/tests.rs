@@ -66,6 +66,7 @@ fn a_count_of_replicas_accepts_no_records() {
         kind: Kind::Immutable,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Digest,
     };
     let task = client_read::<u32>(
@@ -125,6 +126,7 @@ fn read(
         kind: Kind::Provider,
         min_version: 0,
         after: Some(after),
+        until: None,
         want: Want::Record,
     };
     let mut task = client_read::<u32>(
@@ -144,6 +146,7 @@ fn read(
             return (task.versions.records().cloned().collect(), pages);
         };
         asked.after = Some(next.after);
+        asked.until = Some(after);
         let mut lookup = Lookup::new(
             NodeId::default(),
             key,
@@ -261,6 +264,7 @@ fn endless_pages_from_one_holder_do_not_starve_other_holders() {
         kind: Kind::Provider,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Record,
     };
     let mut task = client_read::<u32>(
@@ -292,6 +296,7 @@ fn a_quorum_counts_only_holders_among_the_closest_nodes() {
         kind: Kind::Signed,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Digest,
     };
     let contact = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);
@@ -329,6 +334,7 @@ fn one_holder_cannot_choose_all_providers() {
         kind: Kind::Provider,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Record,
     };
     let holder = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);

@@ -20,7 +20,7 @@ const MAX_PAGED: usize = super::MAX_PAGES * MAX_RECORDS;
 const MAX_SUBKEYS: usize = MAX_PAGED + 3 * MAX_RECORDS;
 
 /// The most bytes of records that a read collects: 16 MiB.
-const MAX_BYTES: usize = 16 << 20;
+pub(super) const MAX_BYTES: usize = 16 << 20;
 
 /// The position of a subkey in the pages of a read.
 pub(super) type Position = (bool, Subkey);

@@ -6,6 +6,7 @@
 //!   subscription at this node's store ─►└──────┘
 //! ```
 
+mod comparison;
 mod refresh;
 mod subscriptions;
 mod view;
@@ -222,7 +223,7 @@ impl Node {
                 let change = reported.update(newest, view.is_authoritative, now);
                 if let Some(record) = record.filter(|_| change.is_some()) {
                     // A later read through this node must not return an older version.
-                    let record = record.clone();
+                    let record = record.with_expiry(view.received_expiry);
                     node.inner.engine.feed_soon(Input::Observed { record });
                 }
 

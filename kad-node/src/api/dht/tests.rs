@@ -91,6 +91,7 @@ impl Gateway {
             kind,
             min_version: 0,
             after,
+            until: None,
             want: Want::Record,
         };
         match self.ask(HONEST, Request::FindValue(find)).await? {

@@ -326,6 +326,7 @@ async fn held(
         kind,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Record,
     });
     match answer_to(attacker, to, frame(&asked), &asked).await {

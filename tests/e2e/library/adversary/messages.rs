@@ -277,8 +277,7 @@ impl Generator {
                 kind: replay.kind(),
                 min_version: number.unwrap_or_default(),
                 after: None,
-                want: one(&mut self.rng, &[Want::Record, Want::Digest, Want::Replica]),
-            }),
+                want: one(&mut self.rng, &[Want::Record, Want::Digest, Want::Replica]), until: None }),
             Request::Store { .. } => Request::Store {
                 entries: vec![StoreEntry::new(extended, number); 20],
                 is_passed_on: self.rng.random(), deployment: None

@@ -266,6 +266,7 @@ impl Swarm {
             want: Want::Replica,
             min_version: 0,
             after: None,
+            until: None,
         });
         let mut sources = self.generator.lock().victims.clone();
         sources.retain(|victim| offered.holders.contains(&victim.id));

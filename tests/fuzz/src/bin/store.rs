@@ -137,6 +137,7 @@ fn is_served(store: &mut Store, record: &Record) -> bool {
         kind,
         min_version: 0,
         after: None,
+        until: None,
         want: Want::Record,
     };
     let Ok(StoreReply::Found { found, .. }) = execute(

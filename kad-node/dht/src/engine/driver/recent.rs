@@ -141,7 +141,7 @@ mod tests {
                 store.flush()?;
 
                 for want in [Want::Record, Want::Digest] {
-                    let query = FindValue { key: record.key(), kind: Kind::KeyValue, want, min_version: 0, after: None };
+                    let query = FindValue { key: record.key(), kind: Kind::KeyValue, want, min_version: 0, after: None, until: None };
                     let op = StoreOp::Get { query, operation: None };
                     let read = answer::read(&store.reader(), &op, &[], &rules, NOW, |_, _| {})?;
                     match recent.answer(&store.reader(), &query, NOW) {

@@ -1,6 +1,6 @@
-//! The task of one watch. It looks up the holders of the key, subscribes at some of them, and then
-//! reads the records, so that no change falls between the read and the subscriptions. It repeats
-//! this *refresh* when a subscription ends.
+//! The task of one watch. It reads the records, and subscribes at some of the holders that this read has
+//! found. It reads again if one of them has changed in between. It repeats this *refresh* when a
+//! subscription ends.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -15,6 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::comparison;
 use super::subscriptions::Subscription;
 use super::view::View;
 use crate::connectivity::backoff::Backoff;
@@ -81,8 +82,7 @@ impl Refresher {
         loop {
             let events = self.node.events();
             let isolated = isolated(self.node.events());
-            let first_read = read_first(self.node.clone(), self.view.clone());
-            let (result, ()) = tokio::join!(self.refresh(), first_read);
+            let result = self.refresh().await;
             let refreshed = Instant::now();
 
             // `pause` is the backoff before the next refresh, and `interval` is how long to wait if
@@ -141,28 +141,53 @@ impl Refresher {
     async fn refresh(&mut self) -> Result<(), NodeError> {
         self.revalidate().await;
         let node = self.node.clone();
-        let client = self.view.borrow().client.unwrap_or(Source::UNKNOWN);
-        let _permit = node.inner.subscriptions.refreshes.acquire(client).await;
-        let (local, closest) = tokio::join!(
-            Subscription::start(&node, node.local(), &self.view),
-            node.closest_holders(self.key)
-        );
-        self.local = local;
-        // If the lookup has failed, so does the read, unless this node has the records.
-        let closest = closest.unwrap_or_default();
+        let (client, is_first) = {
+            let view = self.view.borrow();
+            (view.client, view.read.is_none())
+        };
+
+        // The first value of the application's watch takes as long as a get, and waits for no other watch.
+        let refreshes = &node.inner.subscriptions.refreshes;
+        let source = client.unwrap_or(Source::UNKNOWN);
+        let mut permit = None;
+        if !is_first || client.is_some() {
+            permit = Some(refreshes.acquire(source).await);
+        }
+        self.local = Subscription::start(&node, node.local(), &self.view).await;
+        let (closest, result) = self.read(is_first).await;
+        let _permit = match permit {
+            Some(permit) => permit,
+            None => refreshes.acquire(source).await,
+        };
+
         self.nodes = closest.len();
+        if self.subscribe(closest).await {
+            return self.read(false).await.1;
+        }
+        result
+    }
+
+    /// Subscribes at some of the closest nodes. Returns whether one of them may have a change that the view
+    /// lacks, and that the subscription does not report.
+    async fn subscribe(&mut self, closest: Vec<Contact<NodeAddress>>) -> bool {
+        let start = async |holder| {
+            let subscription = Subscription::start(&self.node, holder, &self.view).await?;
+            let is_ahead = comparison::is_ahead(&self.node, holder, &self.view).await;
+            Some((subscription, is_ahead))
+        };
+
         let candidates = self.by_preference(closest);
-        let mut remote = Vec::new();
         let mut candidates = candidates.iter();
         let wanted = self.wanted_remote();
-        while remote.len() < wanted && candidates.len() > 0 {
-            let next = candidates.by_ref().take(wanted - remote.len());
-            let started =
-                join_all(next.map(|holder| Subscription::start(&node, holder, &self.view)));
-            remote.extend(started.await.into_iter().flatten());
+        let mut started = Vec::new();
+        while started.len() < wanted && candidates.len() > 0 {
+            let next = candidates.by_ref().take(wanted - started.len());
+            started.extend(join_all(next.map(start)).await.into_iter().flatten());
         }
+
+        let (remote, are_ahead): (Vec<_>, Vec<_>) = started.into_iter().unzip();
         self.remote = remote;
-        self.read().await
+        are_ahead.contains(&true)
     }
 
     /// Removes the refused records from the view, if the deny list or the validator's state has changed.
@@ -188,13 +213,13 @@ impl Refresher {
         });
     }
 
-    /// The first half of the holders stay holders when some nodes join. The choice among them is
+    /// The first third of the known nodes stay holders when some nodes join. The choice among them is
     /// random, which spreads the watchers of a key, and gives the closest ids no power over all of
     /// them. In an open network, each subnet has one node before any subnet has two.
     fn by_preference(&self, mut holders: Vec<Contact<NodeAddress>>) -> Vec<Contact<NodeAddress>> {
         let node = &self.node.inner;
         let order = node.environment.random();
-        let first = node.config.k.div_ceil(2).min(holders.len());
+        let first = node.config.k.div_ceil(3).min(holders.len());
         holders[..first].sort_by_cached_key(|holder| {
             (
                 !node.subscriptions.has_session(holder.id),
@@ -210,16 +235,21 @@ impl Refresher {
         holders
     }
 
-    /// Asks all holders, as a write in progress may have reached only those with the subscriptions.
-    async fn read(&self) -> Result<(), NodeError> {
+    /// Reads the records into the view, and returns the closest nodes. Later reads ask all holders, as a write
+    /// in progress may have reached only those with the subscriptions.
+    async fn read(&self, is_first: bool) -> (Vec<Contact<NodeAddress>>, Result<(), NodeError>) {
         let kind = self.view.borrow().kind;
         let read = match kind {
             Kind::Provider => Read::Providers(usize::MAX),
+            _ if is_first => Read::of(kind),
             _ => Read::All,
         };
         let before = Vec::from_iter(self.view.borrow().records().cloned());
         let options = ReadOptions::ALLOW_STALE;
-        let (found, stats) = self.node.find(self.key, kind, read, options).await?;
+        let (found, stats) = match self.node.find(self.key, kind, read, options).await {
+            Ok(found) => found,
+            Err(error) => return (Vec::new(), Err(error)),
+        };
         let failure = self.node.check_confirmed(kind, &found, stats).err();
 
         self.view.send_modify(|view| {
@@ -233,7 +263,7 @@ impl Refresher {
             }
             view.on_read(&found, stats, self.node.now());
         });
-        failure.map_or(Ok(()), Err)
+        (found.closest, failure.map_or(Ok(()), Err))
     }
 
     /// Whether each storing node holds each signed record.
@@ -286,26 +316,6 @@ impl Refresher {
                 },
             }
         }
-    }
-}
-
-/// Reports the first value of a watch by an ordinary read, which does not wait for dead nodes as a
-/// refresh does. Failures are left to the refresh.
-async fn read_first(node: Node, view: watch::Sender<View>) {
-    let is_new = |view: &View| view.read.is_none() && view.failures == 0;
-    // The client of a gateway makes this read itself, within its own limits.
-    let is_for_client = view.borrow().client.is_some();
-    if is_for_client || !is_new(&view.borrow()) {
-        return;
-    }
-
-    let key = view.borrow().key;
-    let kind = view.borrow().kind;
-    let reading = node.find(key, kind, Read::of(kind), ReadOptions::default());
-    if let Ok((found, stats)) = reading.await
-        && is_new(&view.borrow())
-    {
-        view.send_modify(|view| view.on_read(&found, stats, node.now()));
     }
 }
 

@@ -28,7 +28,7 @@ use crate::{Decision, Node, RecordOrigin};
 const MAX_REFRESHES: usize = 16;
 
 /// The time for an answer, on top of the time that the holder may wait.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The shortest interval between two requests to one holder.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);

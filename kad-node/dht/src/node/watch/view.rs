@@ -41,6 +41,8 @@ pub(super) struct View {
     /// holder has returned it.
     records: BTreeMap<Subkey, (Record, Option<NodeId>)>,
     bytes: usize,
+    /// The expiry with which the latest record has arrived. The view keeps a record until its horizon.
+    pub(super) received_expiry: UnixTime,
     /// The number of changes so far.
     pub(super) revision: u64,
     /// The holders and the cost of the latest read; `None` before the first read.
@@ -64,6 +66,7 @@ impl View {
             client: None,
             records: BTreeMap::new(),
             bytes: 0,
+            received_expiry: UnixTime::NEVER,
             revision: 0,
             read: None,
             is_complete: false,
@@ -199,7 +202,8 @@ impl View {
         }
 
         // A keeper extends a record with a horizon without a notification, so only a read shows that it has lapsed.
-        let record = &record.with_expiry(record.expiry().max(record.valid_until()));
+        let received_expiry = record.expiry();
+        let record = &record.with_expiry(received_expiry.max(record.valid_until()));
         if let Some((held, sender)) = self.records.get_mut(&slot.subkey)
             && held.expiry() > now
             && precedence(record, held).is_le()
@@ -222,6 +226,7 @@ impl View {
         self.remove(slot.subkey);
         self.bytes += record.as_bytes().len();
         self.records.insert(slot.subkey, (record.clone(), holder));
+        self.received_expiry = received_expiry;
         self.revision += 1;
         true
     }
