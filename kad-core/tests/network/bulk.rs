@@ -304,9 +304,11 @@ fn records_leased_in_bulk_are_republished_and_sooner_if_under_replicated() {
 
 #[test]
 fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
-    // From an estimate of 160 nodes on, the regions are twice as many.
-    let mut world = Simulation::joined(605, 130, &Config::default());
+    let mut world = Simulation::joined(606, 150, &Config::default());
     world.run_for(Duration::from_secs(60));
+    // From an estimate of 160 nodes on, the regions are twice as many.
+    let size = world.nodes[7].machine.machine().network_size();
+    assert!(size.is_some_and(|size| size.nodes < 160), "{size:?}");
     let records = values(&world, 100);
     let command = Command::StoreMany {
         records: records.clone(),
